@@ -505,7 +505,7 @@ pub(crate) enum FormError {
     #[error("expected a number of processors such as 0.5 or 2")]
     Cpus,
     #[error(
-        "expected a length from {} to {}; the name stands before --generate",
+        "expected a length from {} to {}",
         PASSWORD_CHARACTERS.start(),
         PASSWORD_CHARACTERS.end()
     )]
@@ -534,7 +534,8 @@ pub(crate) fn command() -> clap::Command {
 /// Reads the command line. Asking for help is an error of clap's, too.
 pub(crate) fn parse(typed: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let typed: Vec<OsString> = typed.into_iter().collect();
-    let matches = command().try_get_matches_from(&typed)?;
+    let again = |_| command().try_get_matches_from(value::with_default_length(&typed));
+    let matches = command().try_get_matches_from(&typed).or_else(again)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
     if let Command::Service(ServiceCommand::Create(create)) = &mut cli.command {
         create.look_before_words(&typed);

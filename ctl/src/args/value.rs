@@ -1,5 +1,6 @@
 //! What can be typed about secrets, and in the same words about configs.
 
+use std::ffi::OsString;
 use std::num::NonZeroU8;
 use std::num::NonZeroU32;
 use std::num::NonZeroU64;
@@ -17,6 +18,9 @@ use super::backup::parse_time;
 use super::parse_filter;
 use super::parse_label;
 use crate::limits::PASSWORD_CHARACTERS;
+
+/// Characters of a password whose length is not named.
+const LENGTH_DEFAULT: &str = "32";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
@@ -164,7 +168,7 @@ pub(crate) struct CreateArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ContentArgs {
     /// Make a random password of LENGTH letters and digits, 32 if you name none; no command shows it
-    #[arg(long, value_name = "LENGTH", num_args = 0..=1, default_missing_value = "32")]
+    #[arg(long, value_name = "LENGTH", num_args = 0..=1, default_missing_value = LENGTH_DEFAULT)]
     #[arg(value_parser = parse_length)]
     pub(crate) generate: Option<usize>,
     /// Leave out a newline at the end of the value, as 'echo' writes it
@@ -223,6 +227,20 @@ pub(crate) struct ChangeArgs {
 fn parse_length(text: &str) -> Result<usize, FormError> {
     let length = text.parse::<usize>().ok();
     length.filter(|length| PASSWORD_CHARACTERS.contains(length)).ok_or(FormError::Length)
+}
+
+/// What was typed, with a length for each `--generate` that no number follows: the parser would take a name for it.
+pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
+    let is_number = |word: &OsString| word.as_encoded_bytes().iter().all(u8::is_ascii_digit);
+    let flags = typed.iter().take_while(|word| *word != "--").count();
+    let word = |(at, word): (usize, &OsString)| {
+        if at < flags && word == "--generate" && !typed.get(at + 1).is_some_and(is_number) {
+            format!("--generate={LENGTH_DEFAULT}").into()
+        } else {
+            word.clone()
+        }
+    };
+    typed.iter().enumerate().map(word).collect()
 }
 
 /// The words of a secret's help, and what a config's says in their place.

@@ -70,10 +70,8 @@ fn a_secret_or_config_command_that_does_not_parse_ends_with_125_and_the_usage() 
         (&["secret", "create", "--from-dir", "d", "a"], "cannot be used with"),
         (&["secret", "create", "--from-dir", "d", "a", "f"], "cannot be used with"),
         (&["secret", "create", "--version-limit", "0", "a", "f"], "invalid value '0'"),
-        (
-            &["secret", "create", "--generate", "a"],
-            "expected a length from 8 to 1024; the name stands before --generate",
-        ),
+        (&["secret", "create", "--generate", "7", "a"], "expected a length from 8 to 1024"),
+        (&["secret", "create", "--generate=a", "b"], "expected a length from 8 to 1024"),
         (&["secret", "create", "a", "--generate", "7"], "expected a length from 8 to 1024"),
         (&["secret", "create", "a", "f", "--generate"], "cannot be used with"),
         (&["config", "create"], "<CONFIG>"),

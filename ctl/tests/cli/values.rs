@@ -281,6 +281,24 @@ fn a_random_password_is_made_and_never_shown() {
 }
 
 #[test]
+fn generate_stands_before_or_behind_the_name_with_or_without_a_length() {
+    let fake = Fake::start();
+    for (typed, name, length) in [
+        (&["--generate", "a"][..], "a", 32),
+        (&["--generate", "40", "b"], "b", 40),
+        (&["c", "--generate", "40"], "c", 40),
+        (&["--generate", "2fa"], "2fa", 32),
+        (&["--generate=40", "2026"], "2026", 40),
+    ] {
+        for (verb, version) in [("create", 1), ("rotate", 2)] {
+            fake.said(&[&["secret", verb], typed].concat(), b"");
+            let made = fake.kept().secrets[name].values[&version].len();
+            assert_eq!(made, length, "{verb} {typed:?}");
+        }
+    }
+}
+
+#[test]
 fn a_newline_that_echo_wrote_is_spoken_of_or_taken_away() {
     let fake = Fake::start();
     let scratch = Scratch::new();
