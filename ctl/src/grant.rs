@@ -41,6 +41,8 @@ pub(crate) enum GrantError {
     ModeRange(String),
     #[error(transparent)]
     Variable(#[from] VariableNameError),
+    #[error("a volume has only files, and sets no environment variable: leave out env={0}")]
+    VariableOfVolume(VariableName),
 }
 
 /// Two requests ask for the same file.
@@ -58,6 +60,15 @@ pub(crate) fn parse(text: &str) -> Result<GrantRequest, GrantError> {
 /// Reads one `--config`, which is written as a secret is.
 pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
     parse_of(Class::Config, text)
+}
+
+/// Reads one `--secret` of a volume.
+pub(crate) fn parse_for_volume(text: &str) -> Result<GrantRequest, GrantError> {
+    let request = parse(text)?;
+    match request.variable {
+        Some(variable) => Err(GrantError::VariableOfVolume(variable)),
+        None => Ok(request),
+    }
 }
 
 fn parse_of(class: Class, text: &str) -> Result<GrantRequest, GrantError> {

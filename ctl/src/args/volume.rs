@@ -59,8 +59,8 @@ pub(crate) struct CreateVolumeArgs {
     /// Name of the volume, and of the service that keeps its secrets on the nodes
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Secret in the volume, written as for a service; may be given again
-    #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse)]
+    /// Secret in the volume, written as for a service but without env=; may be given again
+    #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse_for_volume)]
     #[arg(required_unless_present = "configs")]
     pub(crate) secrets: Vec<GrantRequest>,
     /// Config in the volume, beside the secrets; may be given again
@@ -76,7 +76,7 @@ pub(crate) struct CreateVolumeArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UpdateVolumeArgs {
     /// Add a secret, as with --secret of create
-    #[arg(long, value_name = "SECRET", value_parser = grant::parse)]
+    #[arg(long, value_name = "SECRET", value_parser = grant::parse_for_volume)]
     pub(crate) secret_add: Vec<GrantRequest>,
     /// Remove a secret; done first, so that another one can take its file
     #[arg(long, value_name = "SECRET")]

@@ -66,3 +66,13 @@ fn files_of_a_volume_have_names_of_their_own() {
     let run = fake.run(&create, b"");
     assert_eq!(run, failed("", "duplicate config target for app not allowed\n"));
 }
+
+#[test]
+fn a_volume_sets_no_variable_and_says_what_to_leave_out() {
+    let fake = Fake::start();
+    let advice = "a volume has only files, and sets no environment variable: leave out env=DB";
+    for (verb, flag) in [("create", "--secret"), ("update", "--secret-add")] {
+        let run = fake.run(&["volume", verb, "shop", flag, "source=x,env=DB"], b"");
+        assert!(run.code != Some(0) && run.stderr.contains(advice), "{run:?}");
+    }
+}
