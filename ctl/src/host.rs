@@ -17,6 +17,8 @@ const SCHEME: &str = "unix://";
 pub(crate) struct Host {
     path: PathBuf,
     reading: Reading,
+    /// Whether the command takes `--stale`.
+    may_be_stale: bool,
 }
 
 /// How new an answer has to be.
@@ -60,7 +62,11 @@ impl Host {
         match path.len() {
             0 => Err(HostError::PathMissing),
             length if length > PATH_BYTES_MAX => Err(HostError::PathTooLong(length)),
-            _ => Ok(Self { path: PathBuf::from(path), reading: Reading::Newest }),
+            _ => Ok(Self {
+                path: PathBuf::from(path),
+                reading: Reading::Newest,
+                may_be_stale: false,
+            }),
         }
     }
 
@@ -71,12 +77,17 @@ impl Host {
 
     /// The same, for a command that may say how new its answer has to be.
     pub(crate) fn reading(&self, reading: impl Into<Reading>) -> Self {
-        Self { path: self.path.clone(), reading: reading.into() }
+        Self { path: self.path.clone(), reading: reading.into(), may_be_stale: true }
     }
 
     /// How new answers have to be.
     pub(crate) fn freshness(&self) -> Reading {
         self.reading
+    }
+
+    /// Whether `--stale` would help this command without a majority.
+    pub(crate) fn offers_stale(&self) -> bool {
+        self.may_be_stale && self.reading != Reading::Stale
     }
 }
 

@@ -12,7 +12,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// Runs a command to its end with so much on standard input.
+    /// Runs a command to its end with so much on standard input. What `coffer` says of a late answer is left out: on a
+    /// busy machine, or during an election, any answer may be late.
     pub fn of(command: &mut Command, input: &[u8]) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program starts");
@@ -22,7 +23,7 @@ impl Run {
         drop(stdin);
         let output = child.wait_with_output().expect("the run ends");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+        let (stdout, stderr) = (text(output.stdout), without_waiting(&text(output.stderr)));
         Self { code: output.status.code(), stdout, stderr }
     }
 
@@ -51,4 +52,10 @@ impl Run {
     pub fn refused_by_daemon(self, text: &str) {
         self.refused(&format!("Error response from daemon: {text}"));
     }
+}
+
+fn without_waiting(stderr: &str) -> String {
+    let starts = ["waiting for the managers: ", "waiting for the daemon to answer\n"];
+    let is_waiting = |line: &str| starts.iter().any(|start| line.starts_with(start));
+    stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
 }

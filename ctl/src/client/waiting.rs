@@ -1,4 +1,4 @@
-//! Nobody waits in silence: at a terminal it is said what an answer waits for, once it is late. Logs, events and whoever waits
+//! Nobody waits in silence: standard error says what an answer waits for, once it is late. Logs, events and whoever waits
 //! for a service begin with an answer, and have their own progress from then on.
 
 use std::io;
@@ -25,6 +25,7 @@ const STATUS_PATIENCE: Duration = Duration::from_millis(500);
 
 const FOR_DAEMON: &str = "waiting for the daemon to answer";
 const FOR_MANAGERS: &str = "waiting for the managers: they have no leader at the moment";
+const STALE_ADVICE: &str = "--stale shows what this manager knows";
 
 /// Waits for an answer. `tell` runs meanwhile.
 pub(super) async fn answer<C: Future + Unpin>(
@@ -38,7 +39,7 @@ pub(super) async fn answer<C: Future + Unpin>(
     }
 }
 
-/// Says that the daemon is late. Scripts are told nothing: they may read standard error.
+/// Says at a terminal that the daemon is late to take the connection.
 pub(super) async fn tell_of_daemon() {
     sleep(SILENCE_MAX).await;
     if io::stderr().is_terminal() {
@@ -47,10 +48,11 @@ pub(super) async fn tell_of_daemon() {
 }
 
 impl Client {
-    /// Says once what a late answer waits for, as far as the daemon can tell.
+    /// Says once what a late answer waits for, as far as the daemon can tell. Of a call that is merely slow while the
+    /// cluster answers, scripts are told nothing: they may read standard error.
     pub(super) async fn tell_what_is_late(&self) {
         sleep(SILENCE_MAX).await;
-        if !io::stderr().is_terminal() || self.has_told.swap(true, Ordering::Relaxed) {
+        if self.has_told.swap(true, Ordering::Relaxed) {
             return;
         }
         let mut swarm = self.swarm();
@@ -66,7 +68,13 @@ impl Client {
                 true
             }
         };
-        out::error_line(if lacks_leader { FOR_MANAGERS } else { FOR_DAEMON });
+        if lacks_leader && self.host.offers_stale() {
+            out::error_line(format_args!("{FOR_MANAGERS}; {STALE_ADVICE}"));
+        } else if lacks_leader {
+            out::error_line(FOR_MANAGERS);
+        } else if io::stderr().is_terminal() {
+            out::error_line(FOR_DAEMON);
+        }
     }
 }
 

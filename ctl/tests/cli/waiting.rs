@@ -1,4 +1,4 @@
-//! What is said at a terminal while an answer does not come.
+//! What is said while an answer does not come.
 
 use std::io::BufRead;
 use std::io::BufReader;
@@ -7,6 +7,10 @@ use std::process::Command;
 use std::process::Stdio;
 
 use crate::fake::Fake;
+use crate::support::coffer;
+
+const FOR_MANAGERS: &str = "waiting for the managers: they have no leader at the moment";
+const STALE_ADVICE: &str = "; --stale shows what this manager knows";
 
 /// Runs a command at a terminal until it says this; or to its end, if it never does.
 fn says_at_a_terminal(fake: &Fake, args: &str, text: &str) -> bool {
@@ -33,8 +37,24 @@ fn a_late_answer_is_waited_for_aloud_at_a_terminal() {
     let fake = Fake::start();
     fake.kept().is_silent = true;
     // Nobody has founded a cluster there: the fake says that it has no leader.
-    let for_managers = "waiting for the managers: they have no leader at the moment";
-    assert!(says_at_a_terminal(&fake, "node ls", for_managers));
+    assert!(says_at_a_terminal(&fake, "node ls", &format!("{FOR_MANAGERS}{STALE_ADVICE}")));
     assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
     assert!(says_at_a_terminal(&fake, "node ls", "waiting for the daemon to answer"));
+}
+
+#[test]
+fn a_missing_leader_is_told_of_without_a_terminal_and_stale_is_advised_where_it_helps() {
+    let fake = Fake::start();
+    fake.kept().is_silent = true;
+    for (flags, advice) in [(&[][..], STALE_ADVICE), (&["--stale"], "")] {
+        let mut command = coffer();
+        command.arg("-H").arg(format!("unix://{}", fake.socket().display()));
+        command.args(["node", "ls"]).args(flags).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let mut said = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let line = said.find(|line| line.starts_with(FOR_MANAGERS));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(line, Some(format!("{FOR_MANAGERS}{advice}")), "{flags:?}");
+    }
 }
