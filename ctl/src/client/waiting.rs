@@ -76,6 +76,16 @@ impl Client {
             out::error_line(FOR_DAEMON);
         }
     }
+
+    /// Returns once the daemon says that there is no leader. It is first asked when an answer would be late.
+    pub(crate) async fn until_leaderless(&self) {
+        loop {
+            sleep(SILENCE_MAX).await;
+            if lacks_leader(self.swarm().status(v1::StatusRequest {}).await) {
+                return;
+            }
+        }
+    }
 }
 
 fn lacks_leader(status: Result<Response<v1::StatusResponse>, Status>) -> bool {

@@ -10,12 +10,16 @@ use crate::client::Client;
 use crate::client::Refusal;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::host::Reading;
 use crate::out;
 use crate::plaintext::ReadError;
 use crate::prompt;
 
 /// An unlock key has 52 characters.
 const KEY_BYTES_MAX: usize = 1_024;
+
+const MAY_BE_OLD: &str = "Without a majority of managers, this is what this manager knows. It may be old: \
+                          the key may have been rotated while this manager was away.";
 
 /// Why a command about autolock goes no further. Swarm's words.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,7 +68,9 @@ pub(crate) async fn follow(client: &Client, key: Option<Zeroizing<String>>) -> R
 /// Shows the unlock key, alone or with what it is for.
 pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let key = client.unlock_key(rotate).await?.ok_or(LockError::NoKey)?;
+    let key =
+        if rotate { client.unlock_key(true).await? } else { known_key(host, &client).await? };
+    let key = key.ok_or(LockError::NoKey)?;
     if quiet {
         out::line(key.as_str())?;
     } else {
@@ -78,6 +84,18 @@ pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result
         client.await_lock().await?;
     }
     Ok(())
+}
+
+/// The cluster's key, or without a leader the one that this manager knows: locked managers may be what the majority lacks.
+async fn known_key(host: &Host, client: &Client) -> Result<Option<Zeroizing<String>>, CallError> {
+    tokio::select! {
+        biased;
+        key = Box::pin(client.unlock_key(false)) => return key,
+        () = Box::pin(client.until_leaderless()) => {}
+    }
+    let key = Client::connect(&host.reading(Reading::Stale)).await?.unlock_key(false).await?;
+    out::error_line(MAY_BE_OLD);
+    Ok(key)
 }
 
 /// Unlocks this node's manager. The key comes from the terminal or standard input, never from an argument.

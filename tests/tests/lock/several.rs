@@ -87,6 +87,26 @@ fn autolock_and_a_new_key_reach_every_manager() {
     }
 }
 
+#[test]
+fn the_unlock_key_is_shown_while_the_other_of_two_managers_is_locked() {
+    let Some([one, two]) = cluster::nodes::<2>() else { return };
+    let (_first, address) = (one.start_cluster(), free_address());
+    let second = join_at(&one, &two, &address);
+    wait_until("both vote", || cluster::voters(&one) == 2);
+    let key = lock(&two);
+    let show = ["swarm", "unlock-key", "-q"];
+    assert_eq!(one.coffer(&show).word(), key);
+    second.kill();
+    let _second = Daemon::start(&two, cofferd_at(&two, &address));
+    assert!(is_locked(&two));
+    wait_until("the majority is gone", || one.coffer(&["status"]).stdout.contains("no leader"));
+    let run = one.coffer(&show);
+    assert_eq!((run.code, run.stdout.trim_end()), (Some(0), key.as_str()), "{run:?}");
+    assert!(run.stderr.contains("It may be old") && !run.stderr.contains(&key), "{run:?}");
+    unlock(&two, &key);
+    wait_until("the majority is back", || one.coffer(&show).stderr.is_empty());
+}
+
 /// A manager whose disk is locked for the first time takes another key for its connections.
 #[test]
 fn a_node_joins_while_the_manager_there_takes_another_key() {

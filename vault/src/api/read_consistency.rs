@@ -37,7 +37,7 @@ pub(super) fn of<T>(request: &Request<T>) -> Freshness {
     request.extensions().get().copied().unwrap_or_default()
 }
 
-/// Calls that show objects and nothing else.
+/// Calls that show objects and nothing else; and the unlock key, which is needed most while the majority is locked.
 fn may_be_old(call: Call) -> bool {
     matches!(
         call,
@@ -50,6 +50,7 @@ fn may_be_old(call: Call) -> bool {
             | Call::ServicesList
             | Call::ServicesInspect
             | Call::ServicesTasks
+            | Call::SwarmUnlockKey
     )
 }
 

@@ -10,6 +10,7 @@ use vault_core::unlock::UnlockKey;
 use super::disk_lock::Locking;
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 use crate::os::entropy;
+use crate::raft::Freshness;
 use crate::storage::diskkey::Locked;
 
 /// Why autolock is not as somebody wants it. Swarm's words.
@@ -65,8 +66,17 @@ impl Manager {
 
     /// The unlock key; nothing while autolock is off.
     pub async fn locked_under(&self) -> Result<Option<Locked>, LockingError> {
-        let cluster = self.cluster_now().await?;
-        Ok(self.lock_of(&cluster)?)
+        self.locked_under_as(Freshness::Newest).await
+    }
+
+    /// The same, as new as the caller needs it.
+    pub async fn locked_under_as(
+        &self,
+        freshness: Freshness,
+    ) -> Result<Option<Locked>, LockingError> {
+        let view = self.read_as(freshness).await?;
+        let cluster = view.state.cluster().ok_or(CallError::Refused(Refusal::NoCluster))?;
+        Ok(self.lock_of(cluster)?)
     }
 
     /// What a view of the cluster says that its managers are locked under.

@@ -14,10 +14,10 @@ use vault_core::node::Role;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
-use crate::api::{authorize, convert, errors};
+use crate::api::{authorize, convert, errors, read_consistency};
 use crate::manager::{self, Manager};
 use crate::node::{Asked, CallError, Daemon, Prospect};
-use crate::raft::View;
+use crate::raft::{Freshness, View};
 
 /// Stands in place of the managers' token unless root asks.
 const MANAGER_WITHHELD: &str =
@@ -202,7 +202,7 @@ impl Swarm for Daemon {
     ) -> Result<Response<UnlockKeyResponse>, Status> {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
-        let UnlockKeyRequest { rotate, dry_run } = request.into_inner();
+        let UnlockKeyRequest { rotate, dry_run } = *request.get_ref();
         if dry_run {
             return would_change(&manager, &context, Some("change the unlock key")).await;
         }
@@ -210,7 +210,8 @@ impl Swarm for Daemon {
             let rotated = manager.rotate_unlock_key(context).await;
             rotated.map_err(|error| errors::of_locking(&error))?;
         }
-        let locked = manager.locked_under().await;
+        let freshness = if rotate { Freshness::Newest } else { read_consistency::of(&request) };
+        let locked = manager.locked_under_as(freshness).await;
         let locked = locked.map_err(|error| errors::of_locking(&error))?;
         let unlock_key = locked.map_or_else(String::new, |locked| locked.key.to_text().to_string());
         Ok(Response::new(UnlockKeyResponse { unlock_key }))
