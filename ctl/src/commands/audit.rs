@@ -1,5 +1,7 @@
 //! `coffer audit`: who called what with what outcome, and whether the record of it is whole.
 
+mod names;
+
 use serde_json::Value;
 use serde_json::json;
 
@@ -16,6 +18,7 @@ use crate::objects::AuditRecord;
 use crate::objects::ClientHolder;
 use crate::objects::Opened;
 use crate::out;
+use names::Names;
 
 /// What is recorded though nobody called.
 const ISSUED: &str = "certificate issued";
@@ -102,23 +105,30 @@ pub(crate) async fn opens(host: &Host, args: &TailArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut records = client.opens(args.lines, args.follow).await?;
     if format == LineFormat::Plain {
-        out::line(opens_in_columns(["TIME", "OBJECT", "TASK", "UID", "PID", "TIMES", "PROGRAM"]))?;
+        let header = ["TIME", "OBJECT", "SERVICE", "TASK", "UID", "PID", "TIMES", "PROGRAM"];
+        out::line(opens_in_columns(header))?;
     }
+    let mut names = Names::default();
     while let Some(record) = records.next().await? {
-        out::line(format.render(&opened_fields(&record), || opened_line(&record))?)?;
+        Box::pin(names.learn(host, &record)).await;
+        let fields = opened_fields(&record, &names);
+        out::line(format.render(&fields, || opened_line(&record, &names))?)?;
     }
     if args.follow { Err(AuditError::Ended.into()) } else { Ok(()) }
 }
 
-fn opens_in_columns([time, object, task, uid, pid, times, program]: [&str; 7]) -> String {
+fn opens_in_columns([time, object, service, task, uid, pid, times, program]: [&str; 8]) -> String {
     format!(
-        "{time:<30}   {object:<29}   {task:<12}   {uid:<10}   {pid:<7}   {times:<7}   {program}"
+        "{time:<30}   {object:<29}   {service:<16}   {task:<12}   {uid:<10}   {pid:<7}   {times:<7}   {program}"
     )
 }
 
-fn opened_line(record: &Opened) -> String {
+fn opened_line(record: &Opened, names: &Names) -> String {
     let time = human::rfc3339_fixed(record.at);
-    let object = format!("{}@{}", record.object, record.version);
+    let object = names.of(&record.object).unwrap_or(&record.object);
+    let object = format!("{object}@{}", record.version);
+    let short_id = || record.service.chars().take(SHORT_ID).collect();
+    let service = names.of(&record.service).map_or_else(short_id, str::to_owned);
     let or_several = |one: String, several: &str| {
         if one == several { "several".to_owned() } else { one }
     };
@@ -131,16 +141,20 @@ fn opened_line(record: &Opened) -> String {
         (false, program) => program.to_owned(),
         (true, program) => format!("{program} (refused)"),
     };
-    out::printable(&opens_in_columns([&time, &object, &task, &uid, &pid, &times, &program]))
+    let service = or_several(service, &"0".repeat(SHORT_ID));
+    let cells = [&time, &object, &service, &task, &uid, &pid, &times, &program];
+    out::printable(&opens_in_columns(cells.map(String::as_str)))
 }
 
-fn opened_fields(record: &Opened) -> Value {
+fn opened_fields(record: &Opened, names: &Names) -> Value {
     json!({
         "Number": record.number,
         "Time": human::rfc3339_fixed(record.at),
         "Task": record.task,
         "Service": record.service,
+        "ServiceName": names.of(&record.service).unwrap_or_default(),
         "Object": record.object,
+        "ObjectName": names.of(&record.object).unwrap_or_default(),
         "Version": record.version,
         "PID": record.pid,
         "UID": record.uid,
@@ -252,14 +266,14 @@ mod tests {
             is_refused: true,
             times: 70,
         };
-        let (object, task) = ("o".repeat(25), "t".repeat(12));
+        let (object, service, task) = ("o".repeat(25), "s".repeat(12), "t".repeat(12));
         assert_eq!(
-            opened_line(&record),
+            opened_line(&record, &Names::default()),
             format!(
-                "1970-01-01T00:00:01.500000000Z   {object}@3     {task}   1879048192   several   70        /bin/cat (refused)"
+                "1970-01-01T00:00:01.500000000Z   {object}@3     {service}       {task}   1879048192   several   70        /bin/cat (refused)"
             )
         );
-        assert_eq!(opened_fields(&record)["Outcome"], "refused");
+        assert_eq!(opened_fields(&record, &Names::default())["Outcome"], "refused");
     }
 
     #[test]

@@ -242,3 +242,26 @@ fn a_rotation_of_keys_can_be_left_to_the_background() {
     let text = "Operation continuing in background: cofferd seals all values under epoch 2, also after a restart.\n";
     assert_eq!((child.wait().unwrap().code(), said.as_str()), (Some(0), text));
 }
+
+#[test]
+fn opens_are_shown_with_the_names_of_what_is_still_there() {
+    let fake = Fake::start();
+    let secret = fake.said(&["secret", "create", "db-password", "-"], b"v");
+    let service = fake.said(&["service", "create", "-d", "--name", "web", "--", "true"], b"");
+    let opened = |object: &str, service: &str| v1::OpenedRecord {
+        at: AT,
+        object: object.trim_end().to_owned(),
+        service: service.trim_end().to_owned(),
+        task: "t".repeat(25),
+        version: 2,
+        ..v1::OpenedRecord::default()
+    };
+    let gone = "g".repeat(25);
+    fake.kept().opens = vec![opened(&gone, &gone), opened(&secret, &service)];
+    let said = fake.said(&["audit", "opens"], b"");
+    let cells = |line: &str| line.split_whitespace().skip(1).take(2).collect::<Vec<_>>().join(" ");
+    let shown: Vec<String> = said.lines().map(cells).collect();
+    assert_eq!(shown, ["OBJECT SERVICE", &format!("{gone}@2 gggggggggggg"), "db-password@2 web"]);
+    let format = ["audit", "opens", "--format", "{{.ObjectName}},{{.ServiceName}},{{.Object}}"];
+    assert_eq!(fake.said(&format, b""), format!(",,{gone}\ndb-password,web,{secret}"));
+}

@@ -16,7 +16,7 @@ const CLASSES: [&str; 2] = ["secret", "config"];
 
 impl Fake {
     /// Runs a command that prints something, and gives what it printed.
-    fn said(&self, args: &[&str], input: &[u8]) -> String {
+    pub(crate) fn said(&self, args: &[&str], input: &[u8]) -> String {
         let run = self.run(args, input);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
         run.stdout

@@ -59,7 +59,7 @@ impl Audit for Answers {
     }
 
     async fn opens(&self, _: Request<v1::TailOpensRequest>) -> Answer<Self::OpensStream> {
-        answer(sent(Vec::new(), true))
+        answer(sent(self.kept().opens.clone(), true))
     }
 
     async fn verify(&self, _: Request<v1::VerifyAuditRequest>) -> Answer<v1::VerifyAuditResponse> {
