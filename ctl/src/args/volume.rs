@@ -11,7 +11,7 @@ use crate::grant::GrantRequest;
 pub(crate) enum VolumeCommand {
     /// Create a volume on all nodes: secrets that any container can mount
     ///
-    /// The nodes need cofferd --volumes. Every container that mounts the volume reads all of it, and so can whoever may use a
+    /// For Docker, the nodes need cofferd --volumes (COFFERD_VOLUMES=1). Every container that mounts the volume reads all of it, and so can whoever may use a
     /// node's Docker Engine.
     #[command(after_help = "Examples:\n  coffer volume create shop --secret db-password\n  \
                             coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\n\

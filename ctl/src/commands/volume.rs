@@ -1,6 +1,8 @@
 //! `coffer volume`: secrets for containers that are nobody's tasks, and who reads them. A volume is a service of its name whose
 //! tasks do nothing: the node of each serves what the task reads to its Docker Engine.
 
+mod unserved;
+
 use std::sync::Arc;
 
 use service_spec::Service;
@@ -121,9 +123,11 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     if wait.quiet {
         return Ok(());
     }
-    Ok(out::line(format_args!(
+    out::line(format_args!(
         "To use it: docker service create --mount type=volume,volume-driver=coffer,source={name},target=/run/secrets IMAGE"
-    ))?)
+    ))?;
+    unserved::tell(&client, &[&id]).await;
+    Ok(())
 }
 
 async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
@@ -140,9 +144,20 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
 
 async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Failure> {
     let format = Format::parse(format, quiet)?;
-    let volumes = volumes(&Client::connect(host).await?).await?;
+    let client = Client::connect(host).await?;
+    let volumes = volumes(&client).await?;
     let rows = volumes.iter().map(row).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?;
+    tell_unserved(&client, &format, &volumes).await;
+    Ok(())
+}
+
+/// Below a table, which people read: scripts need not wait for the nodes.
+async fn tell_unserved(client: &Client, format: &Format, volumes: &[Service]) {
+    if matches!(format, Format::Table) {
+        let ids: Vec<&str> = volumes.iter().map(|volume| volume.id.as_str()).collect();
+        unserved::tell(client, &ids).await;
+    }
 }
 
 fn row(volume: &Service) -> Row {
@@ -182,6 +197,7 @@ async fn list_readers(
     }
     let rows = rows_of(readers);
     out::text(Listing { columns: READER_COLUMNS, rows }.render(&format)?)?;
+    tell_unserved(&client, &format, &wanted).await;
     exit::all(errors)
 }
 
@@ -220,7 +236,7 @@ async fn add_readers(
 /// What the last line of a task says. One that is over says nothing that counts.
 fn readers_in(volume: &str, tasks: &[Task], line: &LogLine) -> Result<Vec<Reader>, VolumeError> {
     let is_its = |task: &Task| task.id == line.task_id && !task.state.has_ended();
-    if !tasks.iter().any(is_its) {
+    if !tasks.iter().any(is_its) || unserved::is_said_by(line) {
         return Ok(Vec::new());
     }
     let said = String::from_utf8_lossy(&line.line);

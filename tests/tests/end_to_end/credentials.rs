@@ -94,6 +94,28 @@ fn a_unit_reads_what_the_service_of_its_name_was_granted_and_fails_without() {
 }
 
 #[test]
+fn a_node_that_serves_no_volumes_to_docker_is_named_with_the_cure() {
+    let Some(node) = node() else { return };
+    let daemon = node.start_cluster();
+    node.secret("db-password", b"one");
+    let is_told = |args: &[&str]| {
+        let run = node.coffer(args);
+        assert_eq!(run.code, Some(0), "{run:?}");
+        run.stderr.contains("put COFFERD_VOLUMES=1 into /etc/default/coffer")
+    };
+    // Nodes that are slow to answer are not waited for.
+    wait_until("create says it", || {
+        is_told(&["volume", "create", &random_name(), "--secret", "db-password"])
+    });
+    wait_until("ls says it", || is_told(&["volume", "ls"]));
+    wait_until("ps says it", || is_told(&["volume", "ps"]));
+    for volume in node.coffer(&["volume", "ls", "-q"]).said().lines() {
+        node.coffer(&["volume", "rm", volume]).said();
+    }
+    daemon.end();
+}
+
+#[test]
 fn nobody_but_root_reads_credentials_whatever_he_calls_himself() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();

@@ -6,6 +6,9 @@ use std::fmt;
 /// On a service that is there for a volume alone.
 pub const VOLUME_LABEL: &str = "coffer.volume";
 
+/// The line of a node that serves no volumes to a Docker Engine.
+pub const NOT_SERVED: &str = "this node serves no volumes to Docker: COFFERD_VOLUMES is not set";
+
 /// Nodes keep lines of 16 KiB whole, and one has two lists.
 const LIST_BYTES_MAX: usize = 7 * 1024;
 

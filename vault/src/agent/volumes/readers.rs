@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vault_core::id::TaskId;
-use vault_core::volume::Readers;
+use vault_core::volume::{NOT_SERVED, Readers};
 
 use super::{DRIVER, Volumes};
 use crate::agent::logs::Logs;
@@ -29,11 +29,8 @@ pub(super) struct Keeper {
 
 /// Asks again and again, and never ends.
 pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, logs: Logs) {
-    let Some((volumes, engine)) =
-        volumes.as_ref().and_then(|all| Some((all, all.engine.as_ref()?)))
-    else {
-        return std::future::pending().await;
-    };
+    let Some(volumes) = &volumes else { return std::future::pending().await };
+    let Some(engine) = &volumes.engine else { return say_not_served(volumes, &logs).await };
     let mut said: BTreeMap<TaskId, String> = BTreeMap::new();
     let mut pause = ASK_FIRST;
     loop {
@@ -51,6 +48,19 @@ pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, logs: Logs) {
         } else {
             ASK_LAST.min(pause * 2)
         };
+    }
+}
+
+/// Has the log of each task say once that no container gets its volume here, and never ends.
+async fn say_not_served(volumes: &Volumes, logs: &Logs) {
+    let mut said = BTreeSet::new();
+    loop {
+        let tasks: BTreeSet<TaskId> = volumes.inner.lock().keepers.keys().copied().collect();
+        for task in tasks.difference(&said) {
+            logs.push(*task, Stream::Stdout, format!("{NOT_SERVED}\n").as_bytes());
+        }
+        said = tasks;
+        volumes.changed.notified().await;
     }
 }
 
