@@ -113,7 +113,16 @@ impl Shell<'_> {
         let path = [coffer.parent().unwrap(), self.client.parent().unwrap()];
         let path = path.map(|folder| folder.display().to_string()).join(":");
         shell.env("PATH", format!("{path}:/usr/bin:/bin")).env("DOCKER_CONFIG", self.folder);
-        Run::of(shell.env("COFFER_HOST", &socket).env("DOCKER_HOST", &socket), b"")
+        shell.env("COFFER_HOST", &socket).env("DOCKER_HOST", &socket);
+        Run::of(&mut shell, self.answer(typed).as_bytes())
+    }
+
+    /// What the reader pastes when the command asks.
+    fn answer(&self, typed: &Typed) -> String {
+        if !typed.line.ends_with("swarm unlock") {
+            return String::new();
+        }
+        self.nodes[0].coffer(&["swarm", "unlock-key", "-q"]).stdout
     }
 
     /// How all tasks are.
@@ -190,6 +199,10 @@ fn go_through(is_docker: bool) {
             // Managers that were not asked follow within seconds, which whoever types does not notice.
             wait_until("every disk is locked", || nodes.iter().all(is_locked));
         }
+    }
+    for file in fs::read_dir(&folder).unwrap().flatten() {
+        let text = fs::read_to_string(file.path()).unwrap_or_default();
+        assert!(!text.contains("SWMKEY-"), "the unlock key is left in {:?}", file.file_name());
     }
     daemons.into_iter().flatten().for_each(Daemon::kill);
 }
