@@ -331,6 +331,18 @@ pub const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(5);
 /// An engine that has not answered for so long gets no containers. Most are back sooner when they are started anew.
 pub const ENGINE_SILENT: Duration = Duration::from_secs(5);
 
+/// Tasks of one slot that fail in a row, each within `CRASH_WITHIN_NS` of its start, before it is warned of: one or two may be
+/// bad luck. Fewer than `TASK_HISTORY`.
+pub const CRASHES_IN_A_ROW: usize = 3;
+/// A task that ran for longer than this before it failed is no part of a crash loop.
+pub const CRASH_WITHIN_NS: u64 = 600_000_000_000;
+/// A task that has run for so long ends a crash loop.
+pub const TASK_STABLE_NS: u64 = 60_000_000_000;
+/// How long a slot may be without any task, beyond its restart delay, before it is warned of.
+pub const TASK_MISSING_NS: u64 = 60_000_000_000;
+/// The same while a task is starting, beyond the times of its health check: its image may have to be pulled.
+pub const TASK_STARTING_NS: u64 = 600_000_000_000;
+
 /// Nodes that one warning names. It says how many more there are.
 pub const ENGINES_NAMED_MAX: usize = 10;
 

@@ -7,6 +7,7 @@ mod rejected;
 mod restart;
 mod rollout;
 mod room;
+mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub use place::{obstacle, runs_tasks, wanted_tasks};
 use rejected::{Rejecting, Row};
 use rollout::{Grounds, Rollout};
 use room::Taken;
+pub use trouble::{ServiceTroubles, troubles};
 
 /// What to change now, and when to look again even if nothing happens.
 #[derive(Debug, Default, PartialEq, Eq)]

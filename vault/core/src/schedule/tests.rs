@@ -19,6 +19,7 @@ mod rejecting;
 mod rolling;
 mod simulation;
 mod spread;
+mod trouble;
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 

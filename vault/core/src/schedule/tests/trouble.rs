@@ -1,0 +1,128 @@
+//! Which services are warned of, and which are not.
+
+use super::rolling::placed;
+use super::*;
+use crate::service::{RestartCondition, RestartPolicy};
+
+const FINE: &str = "fine";
+const CRASHING: &str = "crashing";
+const SHORT: &str = "short";
+
+impl Bench {
+    fn trouble(&self, secs: u64) -> &'static str {
+        let found = troubles(&self.state, Timestamp::from_nanos(secs * SECOND));
+        match (found.crashing.len(), found.short.len()) {
+            (0, 0) => FINE,
+            (1, 0) => CRASHING,
+            (0, 1) => SHORT,
+            _ => panic!("{found:?}"),
+        }
+    }
+
+    /// The next task runs from then on.
+    fn start(&mut self, secs: u64) -> TaskId {
+        self.settle(secs * SECOND);
+        let task = self.live()[0];
+        self.report(secs * SECOND, task, TaskState::Running);
+        task
+    }
+
+    /// So many tasks in a row run for a time and end. Gives the second at which the next one is due.
+    fn runs(&mut self, count: usize, run_secs: u64, end: TaskState) -> u64 {
+        (0..count).fold(0, |secs, _| {
+            let task = self.start(secs);
+            self.report((secs + run_secs) * SECOND, task, end);
+            secs + run_secs + 5
+        })
+    }
+}
+
+fn with_another_command(spec: ServiceSpec) -> ServiceSpec {
+    with(spec, |task| task.command = vec!["newer".to_owned()])
+}
+
+#[test]
+fn three_quick_failures_in_a_row_are_a_crash_loop() {
+    for (count, run_secs, end, expected) in [
+        (2, 1, TaskState::Failed, FINE),
+        (3, 1, TaskState::Failed, CRASHING),
+        (9, 1, TaskState::Failed, CRASHING),
+        (3, 600, TaskState::Failed, FINE),
+        (3, 1, TaskState::Complete, FINE),
+        (3, 1, TaskState::Shutdown, FINE),
+    ] {
+        let mut bench = Bench::with_replicas(1);
+        let secs = bench.runs(count, run_secs, end);
+        assert_eq!(bench.trouble(secs), expected, "{count} of {run_secs} s, {end:?}");
+    }
+}
+
+#[test]
+fn a_crash_loop_is_over_once_a_task_has_run_for_a_minute_or_the_service_is_changed() {
+    let mut bench = Bench::with_replicas(1);
+    let secs = bench.runs(3, 1, TaskState::Failed);
+    bench.start(secs);
+    assert_eq!([59, 60].map(|later| bench.trouble(secs + later)), [CRASHING, FINE]);
+    bench.update(secs * SECOND, with_another_command);
+    assert_eq!(bench.trouble(secs), FINE);
+}
+
+#[test]
+fn a_task_that_no_node_takes_is_missed_sooner_than_one_that_is_starting() {
+    let nowhere = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
+    for (service, expected) in [
+        (nowhere, [FINE, SHORT, SHORT]),
+        (spec("web"), [FINE, FINE, SHORT]),
+        (ServiceSpec { is_global: true, ..spec("web") }, [FINE, FINE, SHORT]),
+        (ServiceSpec { replicas: 0, ..spec("web") }, [FINE, FINE, FINE]),
+    ] {
+        let mut bench = Bench::with(1, service.clone());
+        bench.settle(0);
+        assert_eq!([65, 66, 606].map(|secs| bench.trouble(secs)), expected, "{service:?}");
+    }
+}
+
+#[test]
+fn a_task_that_was_meant_to_end_is_not_missed() {
+    use RestartCondition::{Always, Never, OnFailure};
+    let usual = RestartPolicy::default();
+    for (restart, end, expected) in [
+        (RestartPolicy { condition: Never, ..usual }, TaskState::Complete, FINE),
+        (RestartPolicy { condition: Never, ..usual }, TaskState::Failed, FINE),
+        (RestartPolicy { condition: OnFailure, ..usual }, TaskState::Complete, FINE),
+        (RestartPolicy { condition: OnFailure, ..usual }, TaskState::Failed, SHORT),
+        (
+            RestartPolicy { condition: Always, delay_ns: 3_600 * SECOND, ..usual },
+            TaskState::Complete,
+            FINE,
+        ),
+    ] {
+        let mut bench = Bench::with(1, ServiceSpec { restart, ..spec("web") });
+        bench.runs(1, 1, end);
+        assert_eq!(bench.trouble(3_600), expected, "{restart:?} {end:?}");
+    }
+}
+
+#[test]
+fn no_step_of_a_slow_update_is_trouble() {
+    let mut bench = Bench::with_replicas(1);
+    let old = bench.start(0);
+    bench.update(1_000 * SECOND, with_another_command);
+    bench.settle(2_000 * SECOND);
+    assert_eq!((bench.live(), bench.trouble(2_001)), (vec![], FINE), "the old task is stopping");
+    bench.report(2_010 * SECOND, old, TaskState::Shutdown);
+    assert_eq!(bench.trouble(2_011), FINE, "it has stopped");
+    bench.settle(2_011 * SECOND);
+    assert_eq!(bench.trouble(2_300), FINE, "the new one is starting");
+    bench.start(2_300);
+    assert_eq!(bench.trouble(9_000), FINE, "it runs");
+}
+
+#[test]
+fn a_task_on_a_lost_node_is_missed_a_minute_after_the_node() {
+    let mut bench = Bench::with_replicas(1);
+    bench.start(0);
+    bench.apply(1_000 * SECOND, Action::ReportNodes(vec![(node_id(0), NodeStatus::Down)]));
+    bench.settle(1_000 * SECOND);
+    assert_eq!([1_065, 1_066].map(|secs| bench.trouble(secs)), [FINE, SHORT]);
+}

@@ -1,0 +1,130 @@
+//! Services that do not get well by themselves: their tasks fail in a loop, or are missing for long. A start, an update and a
+//! task that was meant to end are no trouble. Nothing is decided here: it is for warnings.
+
+use std::collections::BTreeMap;
+
+use super::place::{Standing, standing};
+use crate::id::NodeId;
+use crate::limits::{
+    CRASH_WITHIN_NS, CRASHES_IN_A_ROW, TASK_MISSING_NS, TASK_STABLE_NS, TASK_STARTING_NS,
+};
+use crate::node::{Node, NodeStatus};
+use crate::service::Service;
+use crate::state::State;
+use crate::task::{Task, TaskState};
+use crate::time::Timestamp;
+
+/// Names of services, in order. None is in both lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceTroubles {
+    /// Their tasks fail again and again.
+    pub crashing: Vec<String>,
+    /// They have had fewer running tasks than wanted for long.
+    pub short: Vec<String>,
+}
+
+/// Looks at every slot of every service.
+pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
+    let mut found = ServiceTroubles::default();
+    for service in state.services().iter().filter(|service| !service.spec.is_once()) {
+        let slots = slots(state, service, now);
+        if slots.iter().any(|slot| slot.is_crashing(now)) {
+            found.crashing.push(service.spec.name.to_string());
+        } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now)) {
+            found.short.push(service.spec.name.to_string());
+        }
+    }
+    found.crashing.sort_unstable();
+    found.short.sort_unstable();
+    found
+}
+
+/// A place where a task should run.
+struct WantedSlot<'a> {
+    service: &'a Service,
+    /// It may not have been wanted before this.
+    since: Timestamp,
+    /// From the oldest to the newest.
+    tasks: Vec<&'a Task>,
+}
+
+fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<WantedSlot<'a>> {
+    let (spec, changed) = (&service.spec, service.meta.updated_at);
+    let slot = |since| WantedSlot { service, since, tasks: Vec::new() };
+    let mut slots: BTreeMap<(u64, Option<NodeId>), WantedSlot<'a>> = if spec.is_global {
+        let moment = (now, state.level());
+        let nodes = state.nodes();
+        let nodes =
+            nodes.filter(|node| standing(Some(node), Some(spec), moment) == Standing::Takes);
+        nodes.map(|node| ((0, Some(node.id)), slot(changed.max(changed_at(node))))).collect()
+    } else {
+        (1..=spec.replicas).map(|number| ((number, None), slot(changed))).collect()
+    };
+    let mut tasks: Vec<_> = state.tasks().of_service(service.id).collect();
+    tasks.sort_by_key(|task| (task.created_index, task.id));
+    for task in tasks {
+        if let Some(slot) = slots.get_mut(&(task.slot, spec.is_global.then_some(task.node))) {
+            slot.tasks.push(task);
+        }
+    }
+    slots.into_values().collect()
+}
+
+/// When a node last came, went or was changed.
+fn changed_at(node: &Node) -> Timestamp {
+    let came_or_went = Timestamp::from_nanos(node.trust.heard_secs.saturating_mul(1_000_000_000));
+    came_or_went.max(node.meta.updated_at)
+}
+
+impl WantedSlot<'_> {
+    /// Whether its last task has ended, and was to have no successor.
+    fn is_finished(&self) -> bool {
+        let condition = self.service.spec.restart.condition;
+        self.tasks.last().is_some_and(|last| condition.ends_with(last.status.state))
+    }
+
+    fn is_crashing(&self, now: Timestamp) -> bool {
+        let is_stable = |task: &&Task| {
+            let started = task.started.unwrap_or(task.status.at);
+            task.status.state == TaskState::Running && started.plus(TASK_STABLE_NS) <= now
+        };
+        let has_crashed = |task: &&&Task| {
+            [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
+                && task.spec_index == self.service.spec_index
+                && task.started.is_none_or(|at| task.status.at < at.plus(CRASH_WITHIN_NS))
+        };
+        let ended = self.tasks.iter().rev().filter(|task| task.status.state.has_ended());
+        ended.take_while(has_crashed).count() >= CRASHES_IN_A_ROW
+            && !self.tasks.iter().any(is_stable)
+            && !self.is_finished()
+    }
+
+    fn is_empty_for_long(&self, state: &State, now: Timestamp) -> bool {
+        let (mut since, mut patience_ns) = (self.since, TASK_MISSING_NS);
+        for task in &self.tasks {
+            let node = state.node(task.node);
+            let is_heard = node.is_some_and(|node| node.status == NodeStatus::Ready);
+            let changed = if task.status.state.has_ended() {
+                task.status.at
+            } else if !is_heard {
+                // What it said last may be long past: it counts as gone with its node.
+                node.map_or(task.status.at, |node| changed_at(node))
+            } else if task.status.state == TaskState::Running {
+                return false;
+            } else {
+                patience_ns = self.start_ns();
+                task.created_at
+            };
+            since = since.max(changed);
+        }
+        !self.is_finished()
+            && since.plus(self.service.spec.restart.delay_ns).plus(patience_ns) < now
+    }
+
+    /// How long a task may take until it runs: with a health check, that is when it first passes.
+    fn start_ns(&self) -> u64 {
+        let health = self.service.spec.task.health.iter();
+        let times = health.flat_map(|health| [health.start_period_ns, health.interval_ns]);
+        times.fold(TASK_STARTING_NS, u64::saturating_add)
+    }
+}
