@@ -36,6 +36,7 @@ const BUDGET: &str = "a_lone_manager_tells_of_its_memory_and_of_a_new_data_key";
 const ALONE: &str = "a_lone_manager_tells_of_its_backups_and_of_its_root";
 const SLOW: &str = "a_manager_behind_a_slow_link_is_told_of_by_all";
 const STOLEN: &str = "a_certificate_that_no_manager_issued_raises_an_alarm";
+const SERVICES: &str = "services_that_crash_or_lack_tasks_are_told_of_by_all";
 
 const CLIENTS: &str =
     "clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certificate";
@@ -97,6 +98,8 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "a_stored_certificate_that_ends_soon_is_told_of_by_all_until_it_is_replaced",
     ),
+    other("tasks of these services fail again and again", &[], SERVICES),
+    other("these services have had too few running tasks", &[], SERVICES),
     other("manager {name} cannot use the files of --tls-ca", &[], CLIENTS),
     other("manager {name} lets in client certificates without an extended key usage", &[], CLIENTS),
 ];

@@ -11,6 +11,8 @@ mod doctor;
 mod forced;
 #[path = "warnings/losses.rs"]
 mod losses;
+#[path = "warnings/services.rs"]
+mod services;
 #[path = "warnings/slow.rs"]
 mod slow;
 #[path = "warnings/stored.rs"]

@@ -12,6 +12,7 @@ use crate::limits::{
     CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS, ROOT_WARN_SECS,
     STORED_CERTIFICATE_WARN_SECS,
 };
+use crate::schedule::ServiceTroubles;
 use crate::time::{Civil, Timestamp};
 
 /// How the warning of a missing leader begins: `coffer` knows it by that.
@@ -20,6 +21,8 @@ pub const NO_LEADER: &str = "there is no leader";
 const CLIENTS_SHOWN: usize = 3;
 /// Certificates that one warning names.
 const CERTIFICATES_SHOWN: usize = 10;
+/// Services that one warning names.
+const SERVICES_SHOWN: usize = 10;
 
 /// One manager, as far as the one that is asked knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +83,7 @@ pub struct Facts {
     pub silent_engines: Vec<String>,
     pub api: ApiFacts,
     pub stored_certificates: Vec<StoredCertificate>,
+    pub services: ServiceTroubles,
     /// What other managers warn of that is to be seen there alone: their `own_warnings`.
     pub told: Vec<Warning>,
 }
@@ -129,6 +133,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     backups(facts, &mut all);
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
+    services(&facts.services, &mut all);
     let mut own = own_warnings(facts);
     own.extend(facts.told.iter().cloned());
     own.sort_by(|one, other| one.text.cmp(&other.text));
@@ -371,15 +376,39 @@ fn engines(facts: &Facts, all: &mut Vec<Warning>) {
     if names.is_empty() {
         return;
     }
-    let more = names.len().saturating_sub(ENGINES_NAMED_MAX);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    let named = names.iter().take(ENGINES_NAMED_MAX).map(String::as_str).collect::<Vec<_>>();
-    let named = named.join(", ") + &more;
+    let named = first_of(names, ENGINES_NAMED_MAX);
     all.push(warning(
         true,
         format!("the Docker Engine does not answer on {named}: no containers are started there"),
         format!("look at dockerd on {named}; once it answers, containers are started there again"),
     ));
+}
+
+/// Not urgent: the cluster itself works, and one broken program must not hide that it stops doing so.
+fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
+    if let Some(first) = troubles.crashing.first() {
+        let named = first_of(&troubles.crashing, SERVICES_SHOWN);
+        all.push(warning(
+            false,
+            format!("tasks of these services fail again and again: {named}"),
+            format!("see why: coffer service ps {first}, and coffer service logs {first}"),
+        ));
+    }
+    if let Some(first) = troubles.short.first() {
+        let named = first_of(&troubles.short, SERVICES_SHOWN);
+        all.push(warning(
+            false,
+            format!("these services have had too few running tasks for over a minute: {named}"),
+            format!("see what they wait for: coffer service ps {first}"),
+        ));
+    }
+}
+
+/// So many of these names, and how many more there are.
+fn first_of(names: &[String], most: usize) -> String {
+    let more = names.len().saturating_sub(most);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(", ") + &more
 }
 
 /// Not urgent: the cluster itself needs none of them.

@@ -7,6 +7,7 @@ use vault_core::clocks::Difference;
 use vault_core::health::{Facts, ManagerFacts, Warning};
 use vault_core::id::NodeId;
 use vault_core::node::{Node, NodeStatus};
+use vault_core::schedule::{ServiceTroubles, troubles};
 use vault_core::state::State;
 
 use crate::client::peers::Report;
@@ -39,10 +40,15 @@ impl ClusterHealth {
     pub(crate) async fn ask(manager: &Manager) -> Self {
         manager.reports().leader_or_none(manager).await;
         let answers = manager.reports().ask(manager).await;
-        Self::with(manager, &answers)
+        let mut health = Self::with(manager, &answers);
+        // Without a leader nobody records what tasks do.
+        if health.facts.has_leader {
+            health.facts.services = troubles(&health.view.state, clock::now());
+        }
+        health
     }
 
-    /// As this manager alone knows it.
+    /// As this manager alone knows it, and without a look at every task.
     pub(crate) fn of(manager: &Manager) -> Self {
         Self::with(manager, &Answers::new())
     }
@@ -98,6 +104,7 @@ impl ClusterHealth {
             backups: state.cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
+            services: ServiceTroubles::default(),
             told: told(answers),
         };
         Self { view, standing, managers, facts }

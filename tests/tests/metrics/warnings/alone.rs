@@ -14,7 +14,7 @@ use super::{Watched, cured, form, told};
 const DAY: i64 = 86_400;
 
 /// Nodes whose clocks can be moved. `None`, said aloud, where that cannot be.
-fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
+pub(super) fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let nodes = nodes::<COUNT>()?;
     if faketime::library().is_none() {
         skipped("needs libfaketime");

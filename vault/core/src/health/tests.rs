@@ -36,6 +36,7 @@ fn healthy() -> Facts {
         silent_engines: vec![],
         api: ApiFacts::default(),
         stored_certificates: Vec::new(),
+        services: ServiceTroubles::default(),
         told: Vec::new(),
     }
 }

@@ -1,0 +1,37 @@
+//! Services that do not run as they should. The minute that they are given passes by a moved clock.
+
+use tests::{faketime, wait_until};
+
+use super::alone::with_clocks;
+use super::{cured, form, told};
+
+const CRASHING: &str = "tasks of these services fail again and again";
+const SHORT: &str = "these services have had too few running tasks";
+
+#[test]
+fn services_that_crash_or_lack_tasks_are_told_of_by_all() {
+    let Some(nodes) = with_clocks::<3>() else { return };
+    let all = form(&nodes, &[]);
+    let watched = [&all[0], &all[1], &all[2]];
+    let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).said();
+    coffer("service create -d --name steady -- sleep 1000");
+    coffer("service create -d --name once --restart-condition none -- false");
+    coffer("service create -d --name nowhere --constraint node.labels.tier==none -- sleep 1000");
+    coffer("service create -d --name crashes --restart-delay 500ms -- false");
+    let names = |text: &str| {
+        let warnings = all[1].warnings();
+        let (found, _) = warnings.iter().find(|(given, _)| given.starts_with(text))?;
+        Some(found.rsplit_once(": ")?.1.to_owned())
+    };
+    told(CRASHING, &watched);
+    assert_eq!(names(CRASHING).as_deref(), Some("crashes"));
+    assert!(!nodes[2].coffer(&["status"]).stdout.contains("Healthy"));
+    coffer("service rm crashes");
+    cured(CRASHING, &watched);
+
+    nodes.iter().for_each(|node| faketime::step(node, 70));
+    told(SHORT, &watched);
+    wait_until("no other is named", || names(SHORT).as_deref() == Some("nowhere"));
+    coffer("service update -d --constraint-rm node.labels.tier==none nowhere");
+    cured(SHORT, &watched);
+}
