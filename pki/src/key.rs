@@ -56,6 +56,11 @@ impl KeyDocument {
         }
     }
 
+    /// The key in PEM, for a file that other programs read.
+    pub fn expose_pem(&self) -> Zeroizing<String> {
+        Zeroizing::new(pem::format("PRIVATE KEY", &self.0))
+    }
+
     /// The bytes, to be sealed.
     pub fn expose(&self) -> &[u8] {
         &self.0

@@ -25,6 +25,7 @@ pub mod import;
 pub mod issued;
 pub mod key;
 pub mod leaf;
+pub mod login;
 pub mod pem;
 mod profile;
 pub mod public;
@@ -32,6 +33,7 @@ pub mod renewal;
 pub mod rollover;
 pub mod root;
 pub mod rotation;
+pub mod ssh;
 pub mod token;
 pub mod validity;
 

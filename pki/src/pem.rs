@@ -58,7 +58,7 @@ pub(crate) fn format(kind: &str, der: &[u8]) -> String {
 }
 
 /// One to three bytes as four characters.
-fn encode(three: &[u8]) -> [char; 4] {
+pub(crate) fn encode(three: &[u8]) -> [char; 4] {
     let mut padded = [0_u8; 4];
     padded.iter_mut().skip(1).zip(three).for_each(|(to, byte)| *to = *byte);
     let number = u32::from_be_bytes(padded);

@@ -9,8 +9,8 @@ use crate::base36;
 /// Bytes of a token's secret.
 pub const SECRET_BYTES: usize = 16;
 const DIGEST_BYTES: usize = 32;
-const DIGEST_DIGITS: usize = 50;
-const SECRET_DIGITS: usize = 25;
+pub(crate) const DIGEST_DIGITS: usize = 50;
+pub(crate) const SECRET_DIGITS: usize = 25;
 const PREFIX: &str = "SWMTKN-1-";
 
 /// Text that is no join token. Swarm's text; the token itself is never repeated.
@@ -55,7 +55,7 @@ impl TokenSecret {
 
 /// SHA-256 of the exact bytes of the root bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RootDigest([u8; DIGEST_BYTES]);
+pub struct RootDigest(pub(crate) [u8; DIGEST_BYTES]);
 
 impl RootDigest {
     /// The digest of a root bundle in PEM.

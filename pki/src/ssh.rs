@@ -1,0 +1,153 @@
+//! Verifies what `ssh-keygen -Y sign` prints (OpenSSH's `PROTOCOL.sshsig`). Keys are Ed25519 or P-256, in hardware or not, or RSA
+//! of 2,048 bits and more. SSH certificates are not taken.
+
+use std::fmt;
+
+use ring::digest::{SHA256, SHA512, digest};
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA512,
+    RsaPublicKeyComponents, UnparsedPublicKey,
+};
+
+use crate::pem;
+
+const MAGIC: &[u8] = b"SSHSIG";
+const VERSION: [u8; 4] = [0, 0, 0, 1];
+/// Of a key in hardware: somebody touched it.
+const USER_PRESENT: u8 = 1;
+const SCALAR_BYTES: usize = 32;
+
+/// SHA-256 of an SSH public key, as `ssh-add -l` shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    /// Takes `SHA256:...`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let digits = text.strip_prefix("SHA256:")?;
+        pem::decode(&format!("{digits}="))?.try_into().ok().map(Self)
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let digits = self.0.chunks(3).flat_map(pem::encode).filter(|digit| *digit != '=');
+        write!(out, "SHA256:{}", digits.collect::<String>())
+    }
+}
+
+/// A signature that does not read, or does not hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the SSH signature is not valid: use an Ed25519, ECDSA P-256 or RSA key (2048 bits or more), and no SSH certificate"
+)]
+pub struct SignatureError;
+
+/// Whose key signed a message in a namespace.
+pub fn verify(
+    armored: &str,
+    namespace: &str,
+    message: &[u8],
+) -> Result<Fingerprint, SignatureError> {
+    let blocks = pem::blocks(armored, "SSH SIGNATURE").map_err(|_| SignatureError)?;
+    let [bytes] = blocks.as_slice() else { return Err(SignatureError) };
+    signer(bytes, namespace, message).ok_or(SignatureError)
+}
+
+fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> {
+    let body = bytes.strip_prefix(MAGIC)?.strip_prefix(&VERSION)?;
+    let ([key, said_namespace, reserved, hash, signature], []) = fields(body)? else { return None };
+    let hashed = match hash {
+        b"sha256" => digest(&SHA256, message),
+        b"sha512" => digest(&SHA512, message),
+        _ => return None,
+    };
+    let parts = [namespace.as_bytes(), reserved, hash, hashed.as_ref()];
+    let signed: Vec<u8> =
+        MAGIC.iter().copied().chain(parts.into_iter().flat_map(with_length)).collect();
+    let holds = said_namespace == namespace.as_bytes() && holds(key, signature, &signed)?;
+    digest(&SHA256, key).as_ref().try_into().ok().filter(|_| holds).map(Fingerprint)
+}
+
+/// The key says which algorithm it is. The signature has to agree, and chooses nothing but RSA's hash.
+fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
+    let ([kind], key) = fields(key)?;
+    let ([algorithm, signature], token) = fields(signature)?;
+    if kind != b"ssh-rsa" && algorithm != kind {
+        return None;
+    }
+    match (kind, token) {
+        (b"ssh-ed25519", []) => {
+            let ([point], []) = fields(key)? else { return None };
+            Some(ed25519(point, signature, signed))
+        }
+        (b"ecdsa-sha2-nistp256", []) => {
+            let ([b"nistp256", point], []) = fields(key)? else { return None };
+            p256(point, signature, signed)
+        }
+        (b"sk-ssh-ed25519@openssh.com", _) => {
+            let ([point, application], []) = fields(key)? else { return None };
+            Some(ed25519(point, signature, &by_token(application, token, signed)?))
+        }
+        (b"sk-ecdsa-sha2-nistp256@openssh.com", _) => {
+            let ([b"nistp256", point, application], []) = fields(key)? else { return None };
+            p256(point, signature, &by_token(application, token, signed)?)
+        }
+        (b"ssh-rsa", []) => {
+            let ([e, n], []) = fields(key)? else { return None };
+            let hash = match algorithm {
+                b"rsa-sha2-256" => &RSA_PKCS1_2048_8192_SHA256,
+                b"rsa-sha2-512" => &RSA_PKCS1_2048_8192_SHA512,
+                _ => return None,
+            };
+            let key = RsaPublicKeyComponents { n: unsigned(n), e: unsigned(e) };
+            Some(key.verify(hash, signed, signature).is_ok())
+        }
+        _ => None,
+    }
+}
+
+/// What a key in hardware signs (`PROTOCOL.u2f`). `token` is its flags and its counter.
+fn by_token(application: &[u8], token: &[u8], signed: &[u8]) -> Option<Vec<u8>> {
+    let [flags, _, _, _, _] = token else { return None };
+    let (application, signed) = (digest(&SHA256, application), digest(&SHA256, signed));
+    (flags & USER_PRESENT != 0).then(|| [application.as_ref(), token, signed.as_ref()].concat())
+}
+
+fn ed25519(point: &[u8], signature: &[u8], signed: &[u8]) -> bool {
+    UnparsedPublicKey::new(&ED25519, point).verify(signed, signature).is_ok()
+}
+
+fn p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
+    let ([r, s], []) = fields(signature)? else { return None };
+    let mut fixed = Vec::new();
+    for scalar in [unsigned(r), unsigned(s)] {
+        fixed.extend(std::iter::repeat_n(0, SCALAR_BYTES.checked_sub(scalar.len())?));
+        fixed.extend_from_slice(scalar);
+    }
+    Some(UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, &fixed).is_ok())
+}
+
+/// Without the zero that keeps a number positive.
+fn unsigned(number: &[u8]) -> &[u8] {
+    number.strip_prefix(&[0]).unwrap_or(number)
+}
+
+/// So many of SSH's strings, and what follows them.
+fn fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8])> {
+    let mut fields = [&[][..]; COUNT];
+    for field in &mut fields {
+        let (length, rest) = bytes.split_first_chunk()?;
+        (*field, bytes) = rest.split_at_checked(u32::from_be_bytes(*length).try_into().ok()?)?;
+    }
+    Some((fields, bytes))
+}
+
+/// Bytes as one of SSH's strings.
+pub(crate) fn with_length(bytes: &[u8]) -> impl Iterator<Item = u8> {
+    let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+    length.to_be_bytes().into_iter().chain(bytes.iter().copied())
+}
+
+#[cfg(test)]
+mod tests;

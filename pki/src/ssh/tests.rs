@@ -1,0 +1,69 @@
+//! Signatures that OpenSSH 9.2 made, and those of a key in hardware as its protocol describes them.
+
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use super::*;
+
+const NAMESPACE: &str = "coffer-login";
+const MESSAGE: &[u8] = b"the message";
+const SIGNED: [(&str, &str); 3] = [
+    (
+        include_str!("../../vectors/ssh-ed25519.sig"),
+        "SHA256:lFVS/4znivncQOSJgx5MNmHCq9vrlErzJqXwmhMzIgo",
+    ),
+    (
+        include_str!("../../vectors/ssh-ecdsa.sig"),
+        "SHA256:vAUjAbus00tnEUVJsqDI3aQlcZR3vz9zT9Gfzlk/lY8",
+    ),
+    (
+        include_str!("../../vectors/ssh-rsa.sig"),
+        "SHA256:fIIap864pcF6FTDNyU8foxZEYsz+3AetMNBVVw8Slic",
+    ),
+];
+
+#[test]
+fn a_signature_names_its_key_as_openssh_does() {
+    for (armored, expected) in SIGNED {
+        let key = verify(armored, NAMESPACE, MESSAGE).unwrap();
+        assert_eq!((key.to_string().as_str(), Fingerprint::parse(expected)), (expected, Some(key)));
+    }
+}
+
+#[test]
+fn a_signature_for_something_else_or_by_a_short_key_is_refused() {
+    for (armored, key) in SIGNED {
+        assert_eq!(verify(armored, "git", MESSAGE), Err(SignatureError), "{key}");
+        assert_eq!(verify(armored, NAMESPACE, b"another"), Err(SignatureError), "{key}");
+    }
+    let short = include_str!("../../vectors/ssh-rsa-1024.sig");
+    assert_eq!(verify(short, NAMESPACE, MESSAGE), Err(SignatureError));
+}
+
+#[test]
+fn a_signature_with_any_byte_changed_or_missing_is_refused() {
+    for (armored, key) in SIGNED {
+        let bytes = pem::blocks(armored, "SSH SIGNATURE").unwrap().remove(0);
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {at}");
+            assert_eq!(signer(&bytes[..at], NAMESPACE, MESSAGE), None, "{key} cut at {at}");
+        }
+    }
+}
+
+#[test]
+fn a_key_in_hardware_counts_only_if_it_was_touched() {
+    let strings =
+        |parts: &[&[u8]]| parts.iter().flat_map(|one| with_length(one)).collect::<Vec<_>>();
+    let (kind, pair) =
+        (b"sk-ssh-ed25519@openssh.com", Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap());
+    let key = strings(&[kind, pair.public_key().as_ref(), b"ssh:"]);
+    for (flags, expected) in [(USER_PRESENT, Some(true)), (0, None)] {
+        let token = [flags, 0, 0, 0, 9];
+        let signed =
+            [digest(&SHA256, b"ssh:").as_ref(), &token, digest(&SHA256, MESSAGE).as_ref()].concat();
+        let signature = [strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
+        assert_eq!(holds(&key, &signature, MESSAGE), expected, "{flags}");
+    }
+}
