@@ -26,11 +26,15 @@ pub enum Bug {
     DemotedMemberBelieved,
     NameNotLookedAt,
     ApplyDiffersByNode,
+    GrantOutlivesGranter,
+    UseOfNewGrantsAlone,
+    FoldForgotten,
+    RightsJudgedAtTheDoorAlone,
 }
 
 impl Bug {
     /// Each, with the name that chooses it.
-    pub const ALL: [(Self, &'static str); 17] = [
+    pub const ALL: [(Self, &'static str); 21] = [
         (Self::AcknowledgedBeforeFlush, "acknowledged-before-flush"),
         (Self::FlushErrorForgiven, "flush-error-forgiven"),
         (Self::VoteAnsweredBeforeStored, "vote-answered-before-stored"),
@@ -48,6 +52,10 @@ impl Bug {
         (Self::DemotedMemberBelieved, "demoted-member-believed"),
         (Self::NameNotLookedAt, "name-not-looked-at"),
         (Self::ApplyDiffersByNode, "apply-differs-by-node"),
+        (Self::GrantOutlivesGranter, "grant-outlives-granter"),
+        (Self::UseOfNewGrantsAlone, "use-of-new-grants-alone"),
+        (Self::FoldForgotten, "fold-forgotten"),
+        (Self::RightsJudgedAtTheDoorAlone, "rights-judged-at-the-door-alone"),
     ];
 
     /// The bug of this name.
@@ -65,7 +73,17 @@ pub fn plant(bug: Bug) {
 
 /// Whether a bug is on.
 pub fn on(bug: Bug) -> bool {
+    #[cfg(test)]
+    if IN_THIS_TEST.get() == Some(bug) {
+        return true;
+    }
     CHOSEN.get() == Some(&bug)
+}
+
+#[cfg(test)]
+thread_local! {
+    /// A bug that is on for one test of this package, and not for those that run beside it.
+    pub(crate) static IN_THIS_TEST: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 static LEVEL: OnceLock<u32> = OnceLock::new();
