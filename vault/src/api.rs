@@ -1,6 +1,7 @@
-//! The calls of `coffer`: gRPC on the Unix socket. Each method converts, calls, converts. Docker's clients come to the same
+//! The calls of `coffer`: gRPC on the Unix socket and at `--api-addr`. Each method converts, calls, converts. Docker's clients come to the same
 //! calls through `docker-api`.
 
+mod admission;
 mod arrivals;
 mod authorize;
 mod authorize_node;
@@ -22,9 +23,11 @@ pub(crate) mod remote;
 mod request_error;
 mod strangers;
 
+use std::future::pending;
 use std::sync::Arc;
 
 use docker_api::{Backend, Calls, Engine};
+use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -38,51 +41,64 @@ use crate::os::entropy;
 
 pub use node_port::serve_nodes;
 
-/// Serves the socket until `stop` is done: gRPC, and Docker's clients on the same one.
+/// Calls at a time on the connection of somebody who is not logged in: a challenge, or a login.
+const STRANGER_STREAMS_MAX: u32 = 2;
+
+/// Serves the socket and `--api-addr` until `stop` is done: gRPC, and Docker's clients on the same ones.
 pub(crate) async fn serve(
     socket: UnixListener,
+    remote: Option<remote::Remote>,
     daemon: Arc<Daemon>,
-    stop: impl Future<Output = ()>,
+    stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
-    let docker = docker(Arc::clone(&daemon));
+    let ((grpc, callers), (logins, strangers)) = (listener::incoming(), listener::incoming());
+    let servers = listener::Servers { grpc, logins, docker: Arc::new(docker(Arc::clone(&daemon))) };
+    let _remote = remote.map(|remote| remote.start(&daemon, servers.clone()));
+    tokio::spawn(listener::sort_connections(socket, servers));
+    let logins =
+        serve_grpc(Arc::clone(&daemon), strangers, STRANGER_STREAMS_MAX, Box::pin(pending()));
+    tokio::select! {
+        served = serve_grpc(daemon, callers, listener::STREAMS_PER_CONNECTION_MAX, Box::pin(stop)) => served,
+        Err(error) = logins => Err(error),
+    }
+}
+
+async fn serve_grpc(
+    daemon: Arc<Daemon>,
+    incoming: listener::Incoming,
+    streams_max: u32,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), tonic::transport::Error> {
     Server::builder()
         .concurrency_limit_per_connection(listener::CALLS_PER_CONNECTION_MAX)
-        .max_concurrent_streams(listener::STREAMS_PER_CONNECTION_MAX)
+        .max_concurrent_streams(streams_max)
         .http2_max_header_list_size(listener::HEADER_BYTES_MAX)
         .initial_stream_window_size(listener::WINDOW_BYTES)
         .initial_connection_window_size(listener::WINDOW_BYTES)
         .layer(authorize::GateLayer::new(Arc::clone(&daemon)))
-        .serve_with_incoming_shutdown(
-            dispatch::Dispatch(daemon),
-            listener::connections(socket, docker),
-            stop,
-        )
+        .serve_with_incoming_shutdown(dispatch::Dispatch(daemon), incoming, stop)
         .await
 }
 
 /// Answers a Docker client by calls in its name, through the same gate. The engine behind it is worth root, and so it is
 /// root's alone.
-fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Clone + Send + 'static {
+fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
     let quotas = quota::Quotas::default();
     let calls = authorize::GateLayer::new(Arc::clone(&daemon))
         .layer(dispatch::Dispatch(Arc::clone(&daemon)));
     move |mut connection| {
-        let (peer, holder) = (connection.connect_info(), connection.holder());
-        let (caller, key) = (authorize::caller(peer, daemon.is_rootless()), connection.key());
+        let peer = connection.connect_info();
+        let caller = authorize::caller(&peer, daemon.is_rootless());
         let quota = if caller.owns_daemon() {
             Arc::new(Semaphore::new(Semaphore::MAX_PERMITS))
         } else {
-            quotas.of(key)
+            quotas.of(peer.counted_as)
         };
         // Without a descriptor for it nobody is served.
         let Ok(other_end) = connection.of_docker() else { return };
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
-            request.extensions_mut().insert(peer);
-            request.extensions_mut().insert(key);
-            if let Some(holder) = &holder {
-                request.extensions_mut().insert(Arc::clone(holder));
-            }
+            request.extensions_mut().insert(peer.clone());
             request
         });
         let engine = engine.clone().filter(|_| caller.owns_daemon());

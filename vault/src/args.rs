@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
+use rustls::pki_types::ServerName;
 use vault_core::limits::MEMORY_BYTES_DEFAULT;
 
 use crate::api::remote::TlsFiles;
+use crate::manager::client_certificates::ApiPort;
 use crate::metrics;
 
 /// Where a Docker Engine serves if nothing else is said.
@@ -107,20 +109,24 @@ pub struct Args {
     #[arg(long, env = "COFFERD_DOCKER_HOST", value_name = "unix://PATH", value_parser = parse_socket)]
     pub docker_host: Option<PathBuf>,
 
-    /// Serve Docker's API here, too, for clients with a certificate of --tls-ca. Never without TLS
-    #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT", requires_all = ["tls_ca", "tls_cert", "tls_key"])]
+    /// Serve people on other machines here, by TLS: `coffer login`, and Docker's clients. 0.0.0.0:2376 is usual
+    #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT")]
     pub api_addr: Option<SocketAddr>,
 
-    /// The CA, in PEM, whose certificates let clients in
-    #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires = "api_addr")]
+    /// A host name or address by which they reach --api-addr, for invitations and its certificate; may be given again
+    #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', requires = "api_addr", value_parser = parse_name)]
+    pub api_name: Vec<String>,
+
+    /// A CA of your own, in PEM, whose certificates let Docker's clients in without a login, as the group tls-ca
+    #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["api_addr", "tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
 
-    /// The certificate, in PEM, that --api-addr is served with. Read again when it changes
-    #[arg(long, env = "COFFERD_TLS_CERT", value_name = "FILE", requires = "api_addr")]
+    /// The certificate, in PEM, that Docker's clients are shown then. Read again when it changes
+    #[arg(long, env = "COFFERD_TLS_CERT", value_name = "FILE", requires = "tls_ca")]
     pub tls_cert: Option<PathBuf>,
 
     /// Its key
-    #[arg(long, env = "COFFERD_TLS_KEY", value_name = "FILE", requires = "api_addr")]
+    #[arg(long, env = "COFFERD_TLS_KEY", value_name = "FILE", requires = "tls_ca")]
     pub tls_key: Option<PathBuf>,
 
     /// Where plugins that give secrets have their sockets, on a manager
@@ -159,11 +165,19 @@ impl Args {
 }
 
 impl Args {
-    /// Where Docker's API is served over the network, and with what.
-    pub(crate) fn api(&self) -> Option<(SocketAddr, TlsFiles)> {
-        let (ca, certificate) = (self.tls_ca.clone()?, self.tls_cert.clone()?);
-        Some((self.api_addr?, TlsFiles { ca, certificate, key: self.tls_key.clone()? }))
+    /// Where people on other machines are served, and with which files.
+    pub(crate) fn api(&self) -> Option<(ApiPort, Option<TlsFiles>)> {
+        let files = || {
+            let (ca, certificate) = (self.tls_ca.clone()?, self.tls_cert.clone()?);
+            Some(TlsFiles { ca, certificate, key: self.tls_key.clone()? })
+        };
+        Some((ApiPort { addr: self.api_addr?, names: self.api_name.clone() }, files()))
     }
+}
+
+fn parse_name(text: &str) -> Result<String, &'static str> {
+    let name = ServerName::try_from(text).map(|_| text.to_owned());
+    name.map_err(|_| "expected a host name or an IP address, without a port")
 }
 
 /// The path of a socket: this engine is on this very machine, or it could not be shown files.

@@ -2,7 +2,7 @@
 //!
 //! A call that went through the log is recorded when its entry is applied: its record is as safe as the
 //! entry itself. Others (reads, and what was refused before) are written together, at most `GATHER` or
-//! `GATHER_RECORDS` later. Names and values never come here.
+//! `GATHER_RECORDS` later. Values never come here, nor the names of objects.
 //!
 //! What one caller reads, or asks for and is refused, takes few records, however often: see `aggregate`.
 //!
@@ -22,6 +22,7 @@ use std::thread::JoinHandle;
 use pki::issued::Record as Issued;
 use tokio::sync::watch;
 use vault_core::access::Caller;
+use vault_core::attribution::Attribution;
 use vault_core::command::{Actor, Outcome};
 use vault_core::id::ObjectId;
 use vault_core::places::LimitKey;
@@ -48,6 +49,7 @@ pub struct Written {
     pub at: Timestamp,
     pub request: Option<RequestId>,
     pub actor: Actor,
+    pub attribution: Option<Attribution>,
     pub touched: Vec<ObjectId>,
     /// The certificates that it gave out.
     pub issued: Vec<Arc<Issued>>,
@@ -57,6 +59,7 @@ pub struct Written {
 pub struct Called {
     pub at: Timestamp,
     pub actor: Actor,
+    pub attribution: Option<Attribution>,
     /// Whom it is counted for. Past a number within a moment their calls are recorded together.
     pub key: Option<LimitKey>,
     pub touched: Vec<ObjectId>,
@@ -161,12 +164,22 @@ impl Audit {
         let Some(shared) = &self.0 else { return };
         let fresh = written.into_iter().filter(|(written, _)| written.index > shared.exported);
         let record = |(written, outcome): (Written, u32)| {
-            let Written { index, at, request, actor, touched, issued } = written;
+            let Written { index, at, request, actor, attribution, touched, issued } = written;
             let request = request.map(|RequestId(id)| id);
-            let (number, times) = (0, 1);
+            let (number, times, attribution) = (0, 1, attribution.map(Box::new));
             let key = if outcome == 0 { None } else { counted_for(&actor) };
-            let record =
-                Record { number, at, actor, touched, outcome, request, index, issued, times };
+            let record = Record {
+                number,
+                at,
+                actor,
+                attribution,
+                touched,
+                outcome,
+                request,
+                index,
+                issued,
+                times,
+            };
             (key, record.cut())
         };
         Self::push(shared, fresh.map(record));
@@ -185,10 +198,21 @@ impl Audit {
     /// Records a call that did not go through the log.
     pub fn called(&self, called: Called) {
         let Some(shared) = &self.0 else { return };
-        let Called { at, actor, key, touched, outcome } = called;
+        let Called { at, actor, attribution, key, touched, outcome } = called;
         let (request, index, issued) = (None, 0, Vec::new());
-        let (number, times) = (0, 1);
-        let record = Record { number, at, actor, touched, outcome, request, index, issued, times };
+        let (number, times, attribution) = (0, 1, attribution.map(Box::new));
+        let record = Record {
+            number,
+            at,
+            actor,
+            attribution,
+            touched,
+            outcome,
+            request,
+            index,
+            issued,
+            times,
+        };
         Self::push(shared, [(key, record.cut())]);
     }
 
@@ -257,6 +281,9 @@ impl Audit {
 
 /// Whom a change that was refused is counted for. Root and the cluster itself are not limited.
 fn counted_for(actor: &Actor) -> Option<LimitKey> {
+    if let Some(key) = actor.key {
+        return Some(LimitKey::Client(*key.bytes()));
+    }
     actor.caller.filter(|caller| *caller == Caller::Operator)?;
     let Some(client) = &actor.client else { return Some(LimitKey::User(counted_as(actor.uid))) };
     let mut key = [0; 32];

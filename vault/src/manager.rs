@@ -1,6 +1,7 @@
 //! A manager: this node's share of the cluster. Makes the cluster's files, opens them, and turns checked
 //! requests into commands.
 
+mod access;
 pub(crate) mod admission;
 mod autolock;
 pub mod client_certificates;
@@ -31,6 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use pki::rotation::Generation;
+use vault_core::access::Rights;
 use vault_core::cluster::Cluster;
 use vault_core::command::{Action, Actor, Command, Outcome, Refusal};
 use vault_core::feature::{self, LevelTooLow};
@@ -41,6 +43,7 @@ use vault_core::renewal::Renewals;
 use vault_core::request::RequestId;
 use vault_core::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, open_into};
 use vault_core::service::{ChangeError, SpecError};
+use vault_core::state::State;
 use vault_core::template::TemplateError;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
@@ -68,6 +71,7 @@ use node_sessions::Sessions;
 use reports::Reports;
 
 pub use crate::storage::diskkey::Locked;
+pub use access::{AccessError, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
 pub use autolock::LockingError;
 pub use crl::CrlRefused;
@@ -75,7 +79,7 @@ pub use external::ExternalError;
 pub use files::Files;
 pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
 pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
-pub use secrets::{NewSecret, NextVersion, Readers, find_secret};
+pub use secrets::{NewSecret, NextVersion, Readers};
 pub use tickets::TicketRefused;
 pub use tokens::{Reenrolled, TokenRefused, TokenWanted};
 
@@ -440,9 +444,8 @@ impl Manager {
         self.require_room()?;
         // The level only rises: what a view allows stays allowed.
         feature::permit(feature::since(&action), self.consensus.level())?;
+        self.judge(&context, &action).await?;
         let RequestContext { actor, request, is_logged } = context;
-        // Judged again where it is applied. Here nothing has happened yet.
-        self.consensus.refuse_without_root(actor.as_ref(), &action)?;
         let _counted = self.require_budget(actor.as_ref(), &action)?;
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), ..actor });
         let command = Command { at: self.now(), request, actor, action };
@@ -451,6 +454,21 @@ impl Manager {
             is_logged.store(true, Ordering::Relaxed);
         }
         Changed::of(index, outcome)
+    }
+
+    /// What the author of a request may do in a state.
+    pub fn rights(&self, state: &State, context: &RequestContext) -> Rights {
+        state.rights(context.actor.as_ref(), self.now())
+    }
+
+    /// Refuses an action for which a right is missing, before anything has happened. It is judged again where it is applied.
+    pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
+        let judge = |state: &State| state.judge(&self.rights(state, context), action, self.now());
+        if context.actor.is_none() || self.consensus.with_state(judge).is_ok() {
+            return Ok(());
+        }
+        // The right may have been given a moment ago, on another manager.
+        Ok(judge(&self.read().await?.state)?)
     }
 
     /// The same, where the caller named the objects.
@@ -465,9 +483,9 @@ impl Manager {
     }
 
     /// Asks for a rotation of the data key, unless one is under way. The leader does it.
-    pub async fn rotate_keys(&self) -> Result<(), CallError> {
+    pub async fn rotate_keys(&self, context: RequestContext) -> Result<(), CallError> {
         let epoch = self.consensus.view().state.epoch();
-        self.act(Action::WantEpochAfter(epoch)).await?;
+        self.act_for(context, Action::WantEpochAfter(epoch)).await?;
         Ok(())
     }
 

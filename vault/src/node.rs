@@ -53,7 +53,7 @@ use crate::manager::{disk_lock, manager_poll, node_sessions};
 use crate::os::address::{self, AddressError};
 use crate::os::low_priority_runtime::LowPriorityRuntime;
 use crate::os::poll_limiter::PollLimiter;
-use crate::raft::{Freshness, View};
+use crate::raft::View;
 use crate::recovery::restore::RestoreError;
 use crate::runner::{Engine, watch_silence};
 use crate::storage::diskkey::DiskKeyError;
@@ -424,13 +424,6 @@ impl Daemon {
     pub async fn view(&self) -> Result<(Arc<Manager>, View), CallError> {
         let manager = self.manager()?;
         let view = manager.read().await?;
-        Ok((manager, view))
-    }
-
-    /// A view as new as a caller needs it.
-    pub async fn view_as(&self, freshness: Freshness) -> Result<(Arc<Manager>, View), CallError> {
-        let manager = self.manager()?;
-        let view = manager.read_as(freshness).await?;
         Ok((manager, view))
     }
 

@@ -183,7 +183,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     );
     let metrics = metrics_listener(args.metrics_addr).await?;
     let remote = match args.api() {
-        Some((addr, files)) => Some(Remote::bind(addr, files).await?),
+        Some((port, files)) => Some(Remote::bind(port, files).await?),
         None => None,
     };
     let space = Space::watch(args.state_dir.clone())
@@ -197,7 +197,6 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let daemon = Daemon::start(config, delivery).await?;
     let metrics = metrics.map(|listener| metrics::Serving::start(listener, &daemon));
     let socket = listen(&run_dir)?;
-    let remote = remote.map(|remote| remote.start(&daemon));
     let credentials = credentials::serve(&run_dir, volumes.as_ref(), &opens, &supervisor);
     let volumes = plugins.zip(volumes).map(|(plugins, volumes)| volumes::serve(&plugins, volumes));
     let volumes = volumes.transpose().map_err(StartError::Volumes)?;
@@ -207,13 +206,13 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     tracing::info!(socket = %run_dir.socket().display(), "serving");
     let (draining, drained) = oneshot::channel();
     let ending = Ending { systemd, draining };
-    let serving = api::serve(socket, Arc::clone(&daemon), ending.wait(told_to_end));
+    let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(told_to_end));
     let served = tokio::select! {
         served = serving => served,
         // Whoever follows logs or events would never hang up by himself.
         () = drain(drained) => Ok(()),
     };
-    drop((remote, volumes, credentials));
+    drop((volumes, credentials));
     if let Some(serving) = metrics {
         serving.stop().await;
     }

@@ -17,13 +17,13 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use zeroize::Zeroizing;
 
-use verifier::{KeyAlone, Known, PeerVerifier};
+use verifier::{AnyKey, KeyAlone, Known, PeerVerifier};
 
 pub(crate) use authority::to_authority;
 pub use dial::{Dialer, Lane, dial_once, is_believed};
@@ -211,6 +211,20 @@ fn unproven(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, 
     client.resumption = Resumption::disabled();
     client.alpn_protocols = vec![ALPN.to_vec()];
     Ok(Arc::new(client))
+}
+
+/// TLS of `--api-addr`: Docker's clients speak HTTP/1, and `coffer` gRPC.
+pub(crate) fn for_people(certificates: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider speaks TLS 1.3")
+        .with_client_cert_verifier(Arc::new(AnyKey))
+        .with_cert_resolver(certificates);
+    // A resumed session would skip the proof of the key.
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
+    Arc::new(config)
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {

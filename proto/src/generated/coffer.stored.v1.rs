@@ -62,7 +62,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -153,6 +153,13 @@ pub mod command {
         ConfirmNode(super::ConfirmNode),
         #[prost(message, tag = "86")]
         EndFormerKeys(super::EndFormerKeys),
+        #[prost(message, tag = "90")]
+        Access(super::AccessStep),
+        #[prost(message, tag = "91")]
+        SetApiRoot(super::SetApiRoot),
+        /// The versions of secrets that somebody is given.
+        #[prost(message, tag = "92")]
+        Read(super::Rotated),
     }
 }
 /// Who asked: absent for the daemon's own commands.
@@ -172,9 +179,12 @@ pub struct Actor {
     pub client: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "8")]
     pub serial: ::prost::alloc::vec::Vec<u8>,
-    /// What the caller is there: 1 an operator, 2 root, 3 the user of a daemon without root. 0 if it was not said.
+    /// What the caller is there: 1 an operator, 2 root, 3 the user of a daemon without root, 4 a key on another machine. 0 if it was not said.
     #[prost(uint32, tag = "5")]
     pub caller: u32,
+    /// The digest of that key.
+    #[prost(bytes = "vec", tag = "9")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCluster {
@@ -526,6 +536,158 @@ pub struct Cluster {
     /// Absent while the first root was never changed.
     #[prost(message, optional, tag = "12")]
     pub roots: ::core::option::Option<Roots>,
+    /// Absent before the first invitation.
+    #[prost(message, optional, tag = "13")]
+    pub api_root: ::core::option::Option<ApiRoot>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiRoot {
+    #[prost(string, tag = "1")]
+    pub certificate: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<Sealed>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetApiRoot {
+    #[prost(message, optional, tag = "1")]
+    pub root: ::core::option::Option<ApiRoot>,
+    #[prost(bool, tag = "2")]
+    pub replaces: bool,
+}
+/// The end of a binding or an identity is stored one higher than it is: 0 is none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Binding {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub role: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub names: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub until: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Identity {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "4")]
+    pub logins: ::prost::alloc::vec::Vec<Login>,
+    #[prost(message, repeated, tag = "5")]
+    pub sessions: ::prost::alloc::vec::Vec<Session>,
+    #[prost(message, optional, tag = "6")]
+    pub invitation: ::core::option::Option<Invitation>,
+    #[prost(uint64, tag = "7")]
+    pub until: u64,
+    #[prost(bool, tag = "8")]
+    pub is_suspended: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Login {
+    #[prost(oneof = "login::Way", tags = "1, 2")]
+    pub way: ::core::option::Option<login::Way>,
+}
+/// Nested message and enum types in `Login`.
+pub mod login {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Way {
+        /// Its fingerprint.
+        #[prost(bytes, tag = "1")]
+        SshKey(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "2")]
+        User(super::LocalUser),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocalUser {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub uid: u32,
+}
+/// Keys and codes are kept as their SHA-256.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Session {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    /// The SSH key that vouched for it.
+    #[prost(bytes = "vec", tag = "2")]
+    pub by: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub until: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Invitation {
+    #[prost(bytes = "vec", tag = "1")]
+    pub code: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub until: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessStep {
+    #[prost(oneof = "access_step::Step", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub step: ::core::option::Option<access_step::Step>,
+}
+/// Nested message and enum types in `AccessStep`.
+pub mod access_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        Grant(super::Binding),
+        #[prost(message, tag = "2")]
+        Revoke(super::Binding),
+        #[prost(message, tag = "3")]
+        Identity(super::IdentityChange),
+        #[prost(message, tag = "4")]
+        Group(super::GroupChange),
+        #[prost(string, tag = "5")]
+        Remove(::prost::alloc::string::String),
+        #[prost(message, tag = "6")]
+        Login(super::LogIn),
+        #[prost(bytes, tag = "7")]
+        Logout(::prost::alloc::vec::Vec<u8>),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdentityChange {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Counts if the identity is new.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub invite: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(message, optional, tag = "4")]
+    pub grant: ::core::option::Option<Binding>,
+    #[prost(bool, optional, tag = "5")]
+    pub is_suspended: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "6")]
+    pub until: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "7")]
+    pub add_login: ::core::option::Option<Login>,
+    #[prost(message, optional, tag = "8")]
+    pub remove_login: ::core::option::Option<Login>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupChange {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogIn {
+    #[prost(bytes = "vec", tag = "1")]
+    pub session: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub by: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", optional, tag = "3")]
+    pub code: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 /// Which root is in use, and what came before it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1245,7 +1407,7 @@ pub struct RotatedOne {
 pub struct Refusal {
     #[prost(
         oneof = "refusal::Refusal",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 40, 28, 29, 70, 71, 72, 85, 86"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 40, 28, 29, 70, 71, 72, 85, 86, 90"
     )]
     pub refusal: ::core::option::Option<refusal::Refusal>,
 }
@@ -1325,7 +1487,17 @@ pub mod refusal {
         /// What it is that only root may do.
         #[prost(string, tag = "86")]
         RootOnly(::prost::alloc::string::String),
+        #[prost(message, tag = "90")]
+        Access(super::AccessRefusal),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRefusal {
+    /// 1 not logged in, 2 denied, 3 not found, 4 invalid, 5 full.
+    #[prost(uint32, tag = "1")]
+    pub kind: u32,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodesAlike {
@@ -1402,7 +1574,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -1436,6 +1608,15 @@ pub mod snapshot_record {
         Revoked(super::Revoked),
         #[prost(message, tag = "13")]
         Driver(super::Driver),
+        /// Nobody is bound but by the records that follow. Without it, both built-in groups are developers and operators over `*`.
+        #[prost(message, tag = "14")]
+        Policy(super::Blank),
+        #[prost(string, tag = "15")]
+        Group(::prost::alloc::string::String),
+        #[prost(message, tag = "16")]
+        Identity(super::Identity),
+        #[prost(message, tag = "17")]
+        Binding(super::Binding),
     }
 }
 /// A certificate that was issued.

@@ -154,7 +154,7 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
     let running = Running::on(&disk, &scratch).await;
     let before = running.manager.consensus().view();
     disk.mark(0);
-    running.manager.rotate_keys().await.unwrap();
+    running.manager.rotate_keys(Default::default()).await.unwrap();
     running.until_rotated().await;
     disk.mark(1);
     // Who took a view before the old key was destroyed may read by it later.

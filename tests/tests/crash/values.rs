@@ -63,7 +63,7 @@ async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
         .await
         .unwrap();
     note_values(&running, drawn);
-    manager.rotate_keys().await.unwrap();
+    manager.rotate_keys(Default::default()).await.unwrap();
     running.until_rotated().await;
     note_values(&running, drawn);
     let view = manager.consensus().view();

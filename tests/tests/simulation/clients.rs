@@ -138,7 +138,7 @@ impl Client {
     async fn read(&self, key: usize) {
         let start = stage().moment();
         let Ok(Ok(view)) = timeout(PATIENCE, self.manager.read()).await else { return };
-        let Ok(config) = vault::manager::find_secret(&view.state, Class::Config, &name(key)) else {
+        let Ok(config) = view.state.configs().find(&name(key)) else {
             return stage().wrong(format!("register {key} is gone"));
         };
         let version = config.current_version().expect("a register has a current version");

@@ -181,7 +181,8 @@ pub async fn operate(daemon: &Daemon, node: usize) {
         }
         Some(Order::RotateKeys) => {
             let manager = daemon.manager().expect("it has one");
-            let asked = manager.rotate_keys().await.map_err(|error| error.to_string());
+            let asked =
+                manager.rotate_keys(Default::default()).await.map_err(|error| error.to_string());
             stage().note(|| format!("asked for a new data key: {asked:?}"));
         }
     }

@@ -25,7 +25,8 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const DESCRIBED: [&str; 5] = [
+const DESCRIBED: [&str; 6] = [
+    "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/peers.proto",
     "proto/proto/docker/swarmkit/v1/ca.proto",

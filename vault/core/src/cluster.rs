@@ -33,6 +33,16 @@ pub struct Cluster {
     pub backups: Backups,
     /// Which root that is, and one that comes.
     pub roots: Roots,
+    /// There is one from the first invitation on.
+    pub api_root: Option<ApiRoot>,
+}
+
+/// What managers prove themselves to people with. It signs nothing else, and the nodes' root signs nothing for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ApiRoot {
+    /// In PEM: exactly the bytes whose digest stands in invitations.
+    pub certificate: String,
+    pub key: Sealed,
 }
 
 /// A root that signs certificates.
@@ -55,6 +65,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&self.worker_token),
             Kind::ManagerToken => Some(&self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_ref(),
+            Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
             Kind::SecretValue | Kind::ConfigValue => None,
         }
     }
@@ -65,6 +76,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&mut self.worker_token),
             Kind::ManagerToken => Some(&mut self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_mut(),
+            Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
             Kind::SecretValue | Kind::ConfigValue => None,
         }
     }

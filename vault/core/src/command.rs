@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use pki::client::Holder;
+use pki::public;
 use pki::rotation::Generation;
 
-use crate::access::Caller;
+use crate::access::{self, AccessRefusal, Caller};
 use crate::backups;
-use crate::cluster::Cluster;
+use crate::cluster::{ApiRoot, Cluster};
 use crate::driver::Driver;
 use crate::event::Event;
 use crate::feature::Level;
@@ -52,12 +53,14 @@ pub struct Actor {
     pub client: Option<Arc<Holder>>,
     /// What the caller is on that manager. An unknown caller is not root.
     pub caller: Option<Caller>,
+    /// The key that it proved on another machine. The state says whose session that is, if anybody's.
+    pub key: Option<public::KeyDigest>,
 }
 
 impl Actor {
     /// The cluster itself.
     pub const NOBODY: Self =
-        Self { uid: 0, pid: 0, call: 0, node: None, client: None, caller: None };
+        Self { uid: 0, pid: 0, call: 0, node: None, client: None, caller: None, key: None };
 }
 
 /// Everything that changes the state. Values are sealed and IDs chosen before it is proposed.
@@ -132,6 +135,12 @@ pub enum Action {
     Backup(backups::Step),
     /// A step of a rotation of the root.
     Root(root::Step),
+    /// A change of who there is, or of what they may do.
+    Access(access::Step),
+    /// The first API root; or, if it says so, another one in place of the present.
+    SetApiRoot(ApiRoot, bool),
+    /// These versions of secrets are given to the caller, once this is applied.
+    Read(Vec<(ObjectId, u32)>),
 }
 
 impl Action {
@@ -143,6 +152,7 @@ impl Action {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.id).collect(),
             Self::Activate(_, targets) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
+            Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::Remove(_, id) => vec![*id],
             Self::DestroyVersion(_, one) => vec![one.id],
             Self::Update(_, update) => vec![update.id],
@@ -175,6 +185,8 @@ impl Action {
             | Self::SetAutolock(_)
             | Self::RotateUnlockKey(_)
             | Self::Backup(_)
+            | Self::Access(_)
+            | Self::SetApiRoot(..)
             | Self::Root(_) => Vec::new(),
         }
     }
@@ -495,6 +507,8 @@ pub enum Refusal {
     TokenChanges,
     #[error(transparent)]
     Root(#[from] RootRefusal),
+    #[error(transparent)]
+    Access(#[from] AccessRefusal),
 }
 
 /// A service of which tasks hold a version, and how many do.

@@ -17,7 +17,7 @@ impl Level {
     /// What every version of the program knows; also of entries that name no level.
     pub const FIRST: Self = Self(1);
     /// The highest level that this version knows.
-    const KNOWN: Self = Self(10);
+    const KNOWN: Self = Self(11);
 
     /// The highest level that this program knows.
     pub fn known() -> Self {
@@ -67,6 +67,9 @@ pub const BOUNDED_ANSWERS: Level = Level(9);
 
 /// Since when commands may have secrets in their environment.
 pub const VARIABLES: Level = Level(10);
+
+/// Since when people have identities and bindings, and every command is judged by them.
+pub const PEOPLE: Level = Level(11);
 
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -111,6 +111,9 @@ impl State {
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
             | Action::Root(_)
+            | Action::Access(_)
+            | Action::SetApiRoot(..)
+            | Action::Read(_)
             | Action::Backup(_) => Growth::default(),
         }
     }

@@ -16,6 +16,7 @@
 pub mod access;
 pub mod addresses;
 pub mod assignment;
+pub mod attribution;
 pub mod backups;
 pub mod canary;
 pub mod certificate_log;
@@ -63,4 +64,5 @@ pub mod token;
 pub mod token_bucket;
 pub mod unlock;
 pub mod versioned;
+mod visible;
 pub mod volume;

@@ -34,6 +34,32 @@ pub const REPLICAS_MAX: u64 = 10_000;
 /// Tasks of all services together: the scheduler looks at each of them at every change, which takes a fraction of a second
 /// for so many.
 pub const TASKS_MAX: u64 = 50_000;
+/// People and programs with an identity. Some questions, such as who may read a secret, look at each of them.
+pub const IDENTITIES_MAX: usize = 10_000;
+/// Groups that people make.
+pub const GROUPS_MAX: usize = 1_000;
+/// Bindings of all identities and groups together.
+pub const BINDINGS_MAX: usize = 10_000;
+/// Bindings of one identity or group: a decision walks those of the caller and of its groups.
+pub const SUBJECT_BINDINGS_MAX: usize = 100;
+/// Groups that one identity is in, for the same reason.
+pub const IDENTITY_GROUPS_MAX: usize = 32;
+/// SSH keys and users of one identity.
+pub const IDENTITY_LOGINS_MAX: usize = 16;
+/// Sessions of one identity. One more, and its oldest ends.
+pub const IDENTITY_SESSIONS_MAX: usize = 50;
+/// Sessions of all identities: some 10 MB.
+pub const SESSIONS_MAX: usize = 50_000;
+/// A session lasts a working day.
+pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
+/// An invitation lasts for the way through a chat, where it then stays.
+pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
+/// Members that one change of a group names: the audit keeps all of them.
+pub const GROUP_CHANGE_MAX: usize = 100;
+/// Values of one read: the audit names all of them.
+pub const READ_VALUES_MAX: usize = 1_000;
+/// User IDs from here on are lent to tasks, and are never a person's.
+pub const TASK_USERS_FIRST: u32 = 1_879_048_192;
 /// Objects on one page of a list, when the caller names no number.
 pub const PAGE_DEFAULT: usize = 100;
 /// Bytes of one page of a list: what a client of gRPC takes by default is twice as much.

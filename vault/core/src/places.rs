@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::id::NodeId;
+use crate::id::{NodeId, ObjectId};
 
 /// Whom connections and requests are counted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,6 +14,10 @@ pub enum LimitKey {
     User(u32),
     /// A client on another machine, by the digest of its key.
     Client([u8; 32]),
+    /// All sessions of one identity.
+    Identity(ObjectId),
+    /// All keys at `--api-addr` that are no session, in the audit: they come from any number of addresses.
+    Strangers,
     Node(NodeId),
     /// All callers with a manager's certificate for an unknown key: whoever has the root's key can make any number of them.
     Certified,

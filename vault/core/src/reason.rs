@@ -40,6 +40,7 @@ pub fn of(refusal: &Refusal) -> &'static str {
         Refusal::TokensTooMany { .. } => "tokens_too_many",
         Refusal::TokenChanges => "token_changes",
         Refusal::Root(_) => "root_rotation",
+        Refusal::Access(_) => "access",
     }
 }
 

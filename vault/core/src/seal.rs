@@ -105,12 +105,13 @@ pub enum Kind {
     ManagerToken,
     ConfigValue,
     UnlockKey,
+    ApiRootKey,
 }
 
 impl Kind {
     /// The cluster's own values.
-    pub const OWN: [Self; 4] =
-        [Self::RootKey, Self::WorkerToken, Self::ManagerToken, Self::UnlockKey];
+    pub const OWN: [Self; 5] =
+        [Self::RootKey, Self::WorkerToken, Self::ManagerToken, Self::UnlockKey, Self::ApiRootKey];
 
     /// What values of a secret or config are.
     pub const fn of_values(class: Class) -> Self {
@@ -129,6 +130,7 @@ impl Kind {
             Self::ManagerToken => 4,
             Self::ConfigValue => 5,
             Self::UnlockKey => 6,
+            Self::ApiRootKey => 7,
         }
     }
 }
@@ -379,10 +381,13 @@ mod tests {
     }
 
     #[test]
-    fn kinds_keep_their_numbers_and_a_cluster_has_four_values_of_its_own() {
-        use Kind::{ConfigValue, ManagerToken, RootKey, SecretValue, UnlockKey, WorkerToken};
-        let all = [SecretValue, RootKey, WorkerToken, ManagerToken, ConfigValue, UnlockKey];
-        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6]);
+    fn kinds_keep_their_numbers_and_a_cluster_has_five_values_of_its_own() {
+        use Kind::{
+            ApiRootKey, ConfigValue, ManagerToken, RootKey, SecretValue, UnlockKey, WorkerToken,
+        };
+        let all =
+            [SecretValue, RootKey, WorkerToken, ManagerToken, ConfigValue, UnlockKey, ApiRootKey];
+        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7]);
         let own = all.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
         assert!(own.eq(Kind::OWN));
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use crate::access::Policy;
 use crate::cluster::Cluster;
 use crate::command::{
     Action, Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal,
@@ -13,7 +14,7 @@ use crate::command::{
 };
 use crate::driver::Driver;
 use crate::event::{Change, Event, EventAction};
-use crate::feature::{BOUNDED_ANSWERS, RIGHTS, SERVICES};
+use crate::feature::{BOUNDED_ANSWERS, Level, PEOPLE, RIGHTS, SERVICES};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
 use crate::node::Node;
@@ -28,11 +29,13 @@ use crate::task::{Task, TaskState, TaskStatus};
 use crate::time::Timestamp;
 use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
+mod access;
 mod backups;
 mod held;
 mod issued;
 mod lock;
 mod members;
+mod needs;
 mod nodes;
 mod read;
 mod recover;
@@ -88,6 +91,7 @@ pub struct State {
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
     requests: Requests,
+    policy: Arc<Policy>,
 }
 
 impl Default for State {
@@ -114,6 +118,7 @@ impl Default for State {
             granted: OrdSet::new(),
             tasks: Tasks::default(),
             requests: Requests::default(),
+            policy: Arc::default(),
         }
     }
 }
@@ -170,17 +175,11 @@ impl State {
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
-        // Entries of before that were judged by the manager that took the call.
-        let judged = match &command.actor {
-            actor if self.level() >= RIGHTS => {
-                self.refuse_without_root(actor.as_ref(), &command.action)
-            }
-            _ => Ok(()),
-        };
-        let outcome = match judged.and_then(|()| self.act(&mut stamp, command.action)) {
-            Ok(outcome) => outcome,
-            Err(refusal) => Outcome::Refused(refusal),
-        };
+        let judged = self.judge_entry(command.actor.as_ref(), &command.action);
+        let acted = judged.and_then(|rights| {
+            self.act(&mut stamp, command.action).map_err(|refusal| rights.as_seen(refusal))
+        });
+        let outcome = acted.unwrap_or_else(Outcome::Refused);
         let is_answer =
             !matches!(&outcome, Outcome::Refused(refusal) if refusal.is_sealed_too_late());
         if let Some(id) = command.request.filter(|_| is_answer) {
@@ -211,12 +210,7 @@ impl State {
             Action::UpdateService(update) => self.update_service(stamp, update),
             Action::RollbackService(id, seen) => self.rollback_service(stamp, id, seen),
             Action::RemoveService(id) => self.remove_service(stamp, id),
-            Action::ChangeTasks(changes) => {
-                for change in changes {
-                    self.change_task(stamp, change);
-                }
-                Ok(Outcome::Done)
-            }
+            Action::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
             Action::ReportTasks(node, reports) => {
                 for report in reports {
                     self.report_task(stamp, node, report);
@@ -262,6 +256,9 @@ impl State {
             Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
             Action::Backup(step) => self.backup(stamp, step),
             Action::Root(step) => self.root_step(stamp, step),
+            Action::Access(step) => self.change_access(&step),
+            Action::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
+            Action::Read(versions) => self.read_values(&versions),
         }
     }
 
@@ -324,9 +321,19 @@ impl State {
         if before < RIGHTS && level >= RIGHTS {
             self.forget_who_runs_as_root(stamp);
         }
+        if before == Level::FIRST && level >= PEOPLE {
+            self.unbind_tls_ca();
+        }
         // Nodes may be able to do more from now on.
         self.workload_index = stamp.index;
         stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
+    }
+
+    fn change_tasks(&mut self, stamp: &mut Stamp, changes: Vec<TaskChange>) -> Outcome {
+        for change in changes {
+            self.change_task(stamp, change);
+        }
+        Outcome::Done
     }
 
     /// Decisions that no longer fit (the service went, the slot is gone) are passed over: the scheduler

@@ -2,6 +2,7 @@
 //!
 //! Copies share their structure, so a copy for a snapshot or a reader costs nothing.
 
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -46,23 +47,38 @@ impl<T: Named> Table<T> {
     /// Finds by full ID, then by name, then by unique prefix of an ID: Swarm's order. A long name that is also the beginning
     /// of another object's ID fits both: such a name is chosen to be mistaken for the other object.
     pub fn find(&self, reference: &str) -> Result<&Arc<T>, LookupError> {
-        if let Some(object) = ObjectId::parse(reference).ok().and_then(|id| self.get(id)) {
+        self.find_among(reference, |_| true)
+    }
+
+    /// The same as if there were no objects but some.
+    pub fn find_among(
+        &self,
+        reference: &str,
+        is_there: impl Fn(&T) -> bool,
+    ) -> Result<&Arc<T>, LookupError> {
+        let by_id = ObjectId::parse(reference).ok().and_then(|id| self.get(id));
+        if let Some(object) = by_id.filter(|one| is_there(one)) {
             return Ok(object);
         }
-        let Some(named) = self.by_name(&Folded::of(reference)) else {
-            return self.find_prefix(reference);
+        let Some(named) = self.by_name(&Folded::of(reference)).filter(|one| is_there(one)) else {
+            return self.find_prefix(reference, is_there);
         };
         let is_alike = reference.len() >= ALIKE_BYTES_MIN
-            && self.find_prefix(reference).is_ok_and(|other| !Arc::ptr_eq(named, other));
+            && self.find_prefix(reference, is_there).is_ok_and(|other| !Arc::ptr_eq(named, other));
         if is_alike { Err(LookupError::Ambiguous(2)) } else { Ok(named) }
     }
 
-    fn find_prefix(&self, prefix: &str) -> Result<&Arc<T>, LookupError> {
+    fn find_prefix(
+        &self,
+        prefix: &str,
+        is_there: impl Fn(&T) -> bool,
+    ) -> Result<&Arc<T>, LookupError> {
         let base_36 = prefix.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
         let first = ObjectId::first_with_prefix(prefix).filter(|_| base_36 && !prefix.is_empty());
         let Some(first) = first else { return Err(LookupError::NotFound) };
         let fits = |(id, _): &(&ObjectId, &Arc<T>)| id.as_str().starts_with(prefix);
-        let mut matches = self.by_id.range(first..).take_while(fits);
+        let mut matches =
+            self.by_id.range(first..).take_while(fits).filter(|(_, one)| is_there(one));
         match (matches.next(), matches.count()) {
             (Some((_, object)), 0) => Ok(object),
             (Some(_), more) => Err(LookupError::Ambiguous(more.saturating_add(1))),
@@ -99,10 +115,24 @@ impl<T: Named> Table<T> {
 
     /// Up to `limit` objects ordered by name, those behind `after`.
     pub fn page(&self, after: Option<&Folded>, limit: usize) -> impl Iterator<Item = &Arc<T>> {
-        use std::ops::Bound::{Excluded, Unbounded};
         let start = after.map_or(Unbounded, Excluded);
         let ids = self.by_name.range::<_, Folded>((start, Unbounded)).map(|(_, id)| id);
         ids.filter_map(|id| self.by_id.get(id)).take(limit)
+    }
+
+    /// Objects with their names, in order: those from `first` on that are behind `after`.
+    pub fn named_from<'a>(
+        &'a self,
+        first: &Folded,
+        after: Option<&Folded>,
+    ) -> impl Iterator<Item = (&'a Folded, &'a Arc<T>)> + use<'a, T> {
+        let start = after
+            .filter(|after| *after >= first)
+            .cloned()
+            .map_or_else(|| Included(first.clone()), Excluded);
+        self.by_name
+            .range((start, Unbounded))
+            .filter_map(|(name, id)| Some((name, self.by_id.get(id)?)))
     }
 
     /// How many objects.

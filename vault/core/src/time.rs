@@ -32,6 +32,11 @@ impl Timestamp {
         }
     }
 
+    /// RFC 3339 to the second, for people: `2026-11-20T20:31:12Z`.
+    pub fn to_second(self) -> String {
+        Self(self.secs().saturating_mul(1_000_000_000)).short()
+    }
+
     /// This moment plus `ns` nanoseconds, or the last moment that there is.
     #[must_use]
     pub const fn plus(self, ns: u64) -> Self {

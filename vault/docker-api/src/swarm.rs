@@ -171,8 +171,19 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
 
 pub(crate) async fn inspect(backend: &Backend) -> Answer {
     let mut cluster = cluster(backend).await?;
-    let tokens = ask(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await?;
-    // Clients print it where the token would stand.
+    // Clients print a refusal where the token would stand.
+    let tokens = match ask(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
+    {
+        Err(refused) if refused.status == StatusCode::FORBIDDEN => {
+            let why = refused.looked_up().message;
+            v1::JoinTokensResponse {
+                worker: why.clone(),
+                manager_withheld: why,
+                ..Default::default()
+            }
+        }
+        tokens => tokens?,
+    };
     let manager = if tokens.manager.is_empty() { tokens.manager_withheld } else { tokens.manager };
     cluster["JoinTokens"] = json!({ "Worker": tokens.worker, "Manager": manager });
     ok(&cluster)

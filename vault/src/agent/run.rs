@@ -30,7 +30,7 @@ use crate::runner::{RunningTask, StopHandle, TaskExit, Ties};
 use crate::supervisor::client::SupervisorClient;
 
 /// Dynamic users: numbers that no distribution gives to people, services or containers.
-const USERS_FIRST: u32 = 1_879_048_192;
+const USERS_FIRST: u32 = vault_core::limits::TASK_USERS_FIRST;
 const OUTPUT_CHUNK: usize = 16 << 10;
 /// An ending daemon, or one that leaves, waits for no task longer: a service may give its tasks days.
 const END_GRACE_MAX_NS: u64 = 30_000_000_000;

@@ -36,7 +36,7 @@ pub(super) fn counted(caller: Caller, node: Option<NodeId>, from: IpAddr) -> (Ra
         Caller::Worker => (Rank::Node, node),
         // A manager whose new key is not known here yet makes itself known by calls of managers.
         Caller::Certified => (Rank::Node, LimitKey::Certified),
-        Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator => {
+        Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => {
             (Rank::Stranger, from.into())
         }
     }

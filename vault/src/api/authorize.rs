@@ -2,52 +2,46 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
-use pki::client::Holder;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
-use vault_core::access::{Call, Caller, may, why_root};
+use vault_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
+use vault_core::attribution::Attribution;
 use vault_core::command::Actor;
 use vault_core::id::ObjectId;
 use vault_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use vault_core::places::LimitKey;
 
+use super::admission::{Admission, admit};
+use super::convert::{Admitted, Touched};
 use super::errors;
-use super::listener::Peer;
+use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, Quotas, Reservation, Terms};
 use super::read_consistency;
 use crate::audit::Called;
 use crate::node::Daemon;
 use crate::os::clock;
-use crate::raft::one_call;
+use crate::raft::{Freshness, one_call};
 
-/// What a call acts for. The log's own record of it is known by `is_logged`.
-#[derive(Clone)]
-pub(super) struct Admitted {
-    pub actor: Actor,
-    /// Set once the call's record is the log's to keep.
-    pub is_logged: Arc<AtomicBool>,
-}
-
-/// Objects that an answer is about.
-#[derive(Clone)]
-pub(super) struct Touched(pub Vec<ObjectId>);
+/// A signature by the longest RSA key, with the key.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
 
 /// For a call of an operator. Some have queues of their own, or gather an answer for a while.
-fn terms(call: Option<Call>) -> Terms {
+fn terms(call: Call) -> Terms {
     let least_kib = match call {
-        Some(Call::ServicesLogs | Call::TicketsRun) => logs::WAITING_KIB,
-        Some(Call::AuditTail | Call::AuditOpens) => AUDIT_CALL_KIB,
-        Some(Call::ConfigsList) => PAGE_BYTES_MAX >> 10,
+        Call::ServicesLogs | Call::TicketsRun => logs::WAITING_KIB,
+        Call::AuditTail | Call::AuditOpens => AUDIT_CALL_KIB,
+        Call::ConfigsList | Call::SecretsRead => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
-    Terms { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: true }
+    let longest = if call.who() == Some(Who::Login) { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    Terms { longest, least_kib, is_prompt: true }
 }
 
 /// Puts the gate before services.
@@ -96,65 +90,23 @@ where
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Answer {
-        let peer = request.extensions().get::<Peer>().copied();
-        let call = Call::from_path(request.uri().path());
-        // Without a peer nobody knows who it is.
-        let caller = peer.map(|peer| caller(peer, self.gate.daemon.is_rootless()));
-        let actor = Actor {
-            uid: peer.map_or(u32::MAX, |peer| peer.uid),
-            pid: peer.and_then(|peer| u32::try_from(peer.pid?).ok()).unwrap_or(0),
-            call: call.map_or(0, Call::number),
-            node: None,
-            client: request.extensions().get::<Arc<Holder>>().cloned(),
-            caller,
-        };
-        let key = counted_for(caller, peer, &request);
-        let refused = match call {
-            None => Some(errors::no_such_call()),
-            // What strangers may call they call on the node port.
-            Some(call) if caller.is_none_or(|caller| !may(caller, call)) => {
-                let why = why_root(call).filter(|_| caller == Some(Caller::Operator));
-                Some(Status::permission_denied(match why {
-                    Some(why) => format!("only root may do this: {why}. Repeat it as root"),
-                    None => "this caller may not make this call".to_owned(),
-                }))
-            }
-            Some(call) => match read_consistency::read(call, request.headers()) {
-                Ok(freshness) => {
-                    request.extensions_mut().insert(freshness);
-                    None
-                }
-                Err(refused) => Some(refused),
-            },
-        };
-        let daemon = Arc::clone(&self.gate.daemon);
-        if let Some(refused) = refused {
-            daemon.meters().calls.count(refused.code().into());
-            record(&daemon, (actor, key), Vec::new(), refused.code());
-            return Box::pin(async move { Ok(refused.into_http()) });
-        }
-        let is_logged = Arc::new(AtomicBool::new(false));
-        let admitted = Admitted { actor: actor.clone(), is_logged: Arc::clone(&is_logged) };
-        request.extensions_mut().insert(admitted);
-        let is_one_change = is_one_change(request.uri().path());
-        let (request, reserved) = match self.gate.metered(key, terms(call), request) {
-            Ok(metered) => metered,
-            Err(refused) => {
-                daemon.meters().calls.count(refused.code().into());
-                record(&daemon, (actor, key), Vec::new(), refused.code());
-                return Box::pin(async move { Ok(refused.into_http()) });
-            }
-        };
-        let answer = self.inner.call(request);
+    fn call(&mut self, request: Request<Body>) -> Answer {
+        // The one that was made ready goes with the call.
+        let fresh = self.inner.clone();
+        let (mut inner, gate) = (std::mem::replace(&mut self.inner, fresh), self.gate.clone());
         Box::pin(async move {
+            let mut visit = Visit::of(&gate.daemon, &request);
+            let is_one_change = is_one_change(request.uri().path());
+            let (request, reserved) = match gate.let_in(&mut visit, request).await {
+                Ok(admitted) => admitted,
+                Err(refused) => {
+                    visit.record(&gate.daemon, refused.code(), None);
+                    return Ok(refused.into_http());
+                }
+            };
+            let answer = inner.call(request);
             let response = if is_one_change { one_call(answer).await? } else { answer.await? };
-            daemon.meters().calls.count(code_of(&response).into());
-            if !is_logged.load(Ordering::Relaxed) {
-                let touched = response.extensions().get::<Touched>();
-                let touched = touched.map_or_else(Vec::new, |touched| touched.0.clone());
-                record(&daemon, (actor, key), touched, code_of(&response));
-            }
+            visit.record(&gate.daemon, code_of(&response), response.extensions().get());
             Ok(match reserved {
                 Some(reserved) => quota::answer(response, reserved).await,
                 None => response,
@@ -164,29 +116,135 @@ where
 }
 
 impl GateLayer {
-    /// What an operator sends, and what it is answered, takes of its quota.
-    fn metered(
+    /// The request as the call gets it. What anybody but the daemon's own user sends and is answered takes of a quota.
+    async fn let_in(
         &self,
-        key: Option<LimitKey>,
-        terms: Terms,
+        visit: &mut Visit,
         request: Request<Body>,
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
-        let Some(key) = key else { return Ok((request, None)) };
-        let (head, body) = request.into_parts();
-        let (body, reserved) = self.quotas.meter(key, terms, body)?;
-        Ok((Request::from_parts(head, body), Some(reserved)))
+        let (call, actor) = (visit.call.ok_or_else(errors::no_such_call)?, &visit.admitted.actor);
+        // What nodes may call they call on the node port.
+        if actor.caller.is_none_or(|caller| !may(caller, call)) {
+            return Err(Status::permission_denied(match (call.who(), actor.caller) {
+                (Some(Who::Root(why)), Some(Caller::Operator)) => {
+                    format!("only root may do this: {why}. Repeat it as root")
+                }
+                (Some(Who::Root(_) | Who::Socket), Some(Caller::Remote)) => {
+                    "this cannot be done from another machine: repeat it on the node itself"
+                        .to_owned()
+                }
+                _ => "this caller may not make this call".to_owned(),
+            }));
+        }
+        let (mut head, mut body) = request.into_parts();
+        let (mut freshness, mut reserved) = (read_consistency::read(call, &head.headers)?, None);
+        if let Some(key) = visit.key {
+            let (metered, reservation) = self.quotas.meter(key, terms(call), body)?;
+            (body, reserved) = (metered, Some(reservation));
+            let Admission { rights, newest, refused } =
+                admit(&self.daemon, actor, call, freshness).await?;
+            (visit.rights, visit.is_refused) = (rights, refused.is_some());
+            refused.map_or(Ok(()), Err)?;
+            if let (Freshness::Newest, Some(index)) = (freshness, newest) {
+                freshness = Freshness::AtLeast(index);
+            }
+        }
+        head.extensions.insert(freshness);
+        head.extensions.insert(visit.admitted.clone());
+        Ok((Request::from_parts(head, body), reserved))
     }
 }
 
-/// Whom a call is counted for. Root, and the user of a daemon without root, could take the whole daemon anyway.
-fn counted_for(
-    caller: Option<Caller>,
-    peer: Option<Peer>,
-    request: &Request<Body>,
-) -> Option<LimitKey> {
-    let peer = peer.filter(|_| !caller.is_some_and(Caller::owns_daemon))?;
-    let key = request.extensions().get::<LimitKey>().copied();
-    Some(key.unwrap_or_else(|| peer.key()))
+/// What the gate knows of one call, for the audit.
+struct Visit {
+    call: Option<Call>,
+    admitted: Admitted,
+    /// Whom it is counted for. Root, and the user of a daemon without root, could take the whole daemon anyway.
+    key: Option<LimitKey>,
+    rights: Rights,
+    /// Whether the gate refused it for a right.
+    is_refused: bool,
+}
+
+impl Visit {
+    fn of(daemon: &Daemon, request: &Request<Body>) -> Self {
+        let (peer, call) =
+            (request.extensions().get::<Peer>(), Call::from_path(request.uri().path()));
+        // Without a peer nobody knows who it is.
+        let caller = peer.map(|peer| caller(peer, daemon.is_rootless()));
+        let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
+            Some(Proof::Certificate(holder)) => (Some(Arc::clone(holder)), None),
+            Some(Proof::Key(key)) => (None, Some(*key)),
+            None => (None, None),
+        };
+        let actor = Actor {
+            uid: peer.map_or(u32::MAX, |peer| peer.uid),
+            pid: peer.and_then(|peer| u32::try_from(peer.pid?).ok()).unwrap_or(0),
+            call: call.map_or(0, Call::number),
+            node: daemon.manager().ok().map(|manager| manager.node_id()),
+            client,
+            caller,
+            key,
+        };
+        let key =
+            peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
+        let admitted = Admitted { actor, is_logged: Arc::default() };
+        Self { call, admitted, key, rights: Rights::default(), is_refused: false }
+    }
+
+    /// Counts the call, and records it unless the log has.
+    fn record(self, daemon: &Daemon, code: Code, touched: Option<&Touched>) {
+        daemon.meters().calls.count(code.into());
+        if self.admitted.is_logged.load(Ordering::Relaxed) {
+            return;
+        }
+        let attribution =
+            self.attribution(daemon, code, touched.and_then(|one| one.name.as_deref()));
+        let key = self
+            .key
+            .map(|key| if let LimitKey::Address(_) = key { LimitKey::Strangers } else { key });
+        let touched: Vec<ObjectId> = touched.map_or_else(Vec::new, |one| one.objects.clone());
+        let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
+        let called = Called {
+            at: clock::now(),
+            actor: self.admitted.actor,
+            attribution,
+            key,
+            touched,
+            outcome,
+        };
+        // Before there is a cluster there is nothing to be audited, and nowhere to keep it.
+        // What comes to a locked manager is remembered until it can be kept.
+        match daemon.manager() {
+            Ok(manager) => manager.audit().called(called),
+            Err(_) => daemon.remember_call(called),
+        }
+    }
+
+    fn attribution(&self, daemon: &Daemon, code: Code, name: Option<&str>) -> Option<Attribution> {
+        let (key, actor) = (self.key?, &self.admitted.actor);
+        // A call that was refused before any right was looked at has an author all the same.
+        let looked_up = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
+        let looked_up = looked_up
+            .map(|one| one.consensus().with_state(|state| state.rights(Some(actor), one.now())));
+        let rights = looked_up.as_ref().unwrap_or(&self.rights);
+        let (verb, kind) = match self.call.and_then(Call::who) {
+            Some(Who::Right(verb, kind)) => (Some(verb), Some(kind)),
+            Some(Who::Admin(_)) => (Some(Verb::Write), Some(Kind::Cluster)),
+            _ => (None, None),
+        };
+        let binding =
+            verb.zip(kind).filter(|_| code == Code::Ok).and_then(|(verb, kind)| match name {
+                Some(name) => rights.binding_for(&Need::new(verb, kind, name)),
+                None => rights.binding_for_some(verb, kind),
+            });
+        let detail = match (key, verb.zip(kind)) {
+            (LimitKey::Address(from), _) => format!("not logged in, from {from}"),
+            (_, Some((verb, kind))) if self.is_refused => format!("may not {verb} {kind}"),
+            _ => String::new(),
+        };
+        Attribution::of(rights, binding, detail)
+    }
 }
 
 /// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take
@@ -197,49 +255,20 @@ fn is_one_change(path: &str) -> bool {
 }
 
 /// The socket's mode let this peer in. The user of a daemon without root is root in that daemon's own namespace.
-pub(super) fn caller(peer: Peer, is_rootless: bool) -> Caller {
+pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
     static OWN: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
-    match peer.uid == *OWN {
-        true if is_rootless => Caller::Owner,
-        true => Caller::Root,
-        false => Caller::Operator,
+    match &peer.proof {
+        Some(Proof::Key(_)) => Caller::Remote,
+        None if peer.uid == *OWN && is_rootless => Caller::Owner,
+        None if peer.uid == *OWN => Caller::Root,
+        Some(Proof::Certificate(_)) | None => Caller::Operator,
     }
-}
-
-/// Whether the daemon runs as the user who calls.
-pub(super) fn is_owner<T>(request: &tonic::Request<T>) -> bool {
-    let admitted = request.extensions().get::<Admitted>();
-    admitted.and_then(|admitted| admitted.actor.caller).is_some_and(Caller::owns_daemon)
-}
-
-/// Who calls, unless the daemon runs as that user.
-pub(super) fn user_unless_owner<T>(request: &tonic::Request<T>) -> Option<u32> {
-    let admitted = request.extensions().get::<Admitted>();
-    let uid = admitted.map_or(u32::MAX, |admitted| admitted.actor.uid);
-    (!is_owner(request)).then_some(uid)
 }
 
 /// The code of an answer: in its headers if it failed at once, else it is on its way and done.
 fn code_of(response: &Response<Body>) -> Code {
     let header = response.headers().get("grpc-status");
     header.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()))
-}
-
-/// `key`: whom it is counted for, if anybody.
-fn record(
-    daemon: &Daemon,
-    (actor, key): (Actor, Option<LimitKey>),
-    touched: Vec<ObjectId>,
-    code: Code,
-) {
-    // Before there is a cluster there is nothing to be audited, and nowhere to keep it.
-    // What comes to a locked manager is remembered until it can be kept.
-    let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
-    let called = Called { at: clock::now(), actor, key, touched, outcome };
-    match daemon.manager() {
-        Ok(manager) => manager.audit().called(called),
-        Err(_) => daemon.remember_call(called),
-    }
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Lim
             let longest = STRANGER_MESSAGE_BYTES_MAX;
             Some((LimitKey::Certified, Terms { longest, least_kib: CALL_KIB, is_prompt: true }))
         }
-        Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator => None,
+        Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => None,
     }
 }
 

@@ -168,6 +168,8 @@ fn standing(claim: &Claim, known: &Known, now_secs: u64) -> Standing {
         Caller::Manager => Standing::Manager,
         Caller::Worker => Standing::Worker,
         Caller::Certified => Standing::Certified,
-        Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator => Standing::Stranger,
+        Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => {
+            Standing::Stranger
+        }
     }
 }

@@ -1,10 +1,12 @@
 //! Messages to checked types, and objects to messages.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use prost::Message;
 use proto::v1;
 use tonic::{Request, Response, Status};
+use vault_core::access::{Caller, Kind, Rights, Verb};
 use vault_core::command::Actor;
 use vault_core::id::ObjectId;
 use vault_core::labels::Labels;
@@ -19,12 +21,43 @@ use vault_core::template::DRIVER;
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
 
-use super::authorize::{Admitted, Touched};
 use super::request_error::RequestError;
 use crate::manager::{Manager, RequestContext};
 
 /// A task's command as it is listed. Ten thousand tasks then fit one answer.
 const COMMAND_SHOWN_BYTES: usize = 100;
+
+/// Stands in place of a command for those who may see a service, and not read it.
+pub(super) const HIDDEN: &str = "(hidden)";
+
+/// What a call acts for. The log's own record of it is known by `is_logged`.
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub actor: Actor,
+    /// Set once the call's record is the log's to keep.
+    pub is_logged: Arc<AtomicBool>,
+}
+
+/// What an answer is about.
+#[derive(Clone)]
+pub(super) struct Touched {
+    pub objects: Vec<ObjectId>,
+    /// Of a single one that was shown: it says which binding allowed that.
+    pub name: Option<String>,
+}
+
+/// Whether the daemon runs as the user who calls.
+pub(super) fn is_owner<T>(request: &Request<T>) -> bool {
+    let admitted = request.extensions().get::<Admitted>();
+    admitted.and_then(|admitted| admitted.actor.caller).is_some_and(Caller::owns_daemon)
+}
+
+/// Who calls, unless the daemon runs as that user.
+pub(super) fn user_unless_owner<T>(request: &Request<T>) -> Option<u32> {
+    let admitted = request.extensions().get::<Admitted>();
+    let uid = admitted.map_or(u32::MAX, |admitted| admitted.actor.uid);
+    (!is_owner(request)).then_some(uid)
+}
 
 pub(super) fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, RequestError> {
     value.ok_or(RequestError::Missing { field })
@@ -47,7 +80,14 @@ pub(super) fn request_context<T>(
 /// An answer, and the objects that it is about, for the audit.
 pub(super) fn touching<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
     let mut response = Response::new(answer);
-    response.extensions_mut().insert(Touched(objects));
+    response.extensions_mut().insert(Touched { objects, name: None });
+    response
+}
+
+/// The same of one object that is shown.
+pub(super) fn showing<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
+    let mut response = Response::new(answer);
+    response.extensions_mut().insert(Touched { objects: vec![id], name: Some(name.to_owned()) });
     response
 }
 
@@ -109,12 +149,14 @@ pub(super) fn value_spec(spec: v1::ValueSpec) -> Result<(SecretName, Labels), Re
     Ok((SecretName::parse(&spec.name)?, Labels::parse(spec.labels)?))
 }
 
-pub(super) fn value(state: &State, object: &Versioned) -> v1::Value {
+pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::Value {
     let holder = |holder: Holder| v1::Holder {
         version: holder.version,
         service: state.holder_name(holder.service),
         tasks: holder.tasks,
     };
+    let holders = state.holders(object.id).map(holder);
+    let holders = holders.filter(|one| rights.may(Verb::See, Kind::Service, &one.service));
     let driver = state.driver(object.id);
     v1::Value {
         id: object.id.to_string(),
@@ -132,11 +174,18 @@ pub(super) fn value(state: &State, object: &Versioned) -> v1::Value {
         versions: Vec::new(),
         version_limit: object.limit.versions(),
         data: Vec::new(),
-        holders: state.holders(object.id).take(HOLDERS_SHOWN_MAX).map(holder).collect(),
+        holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
     }
 }
 
-pub(super) fn value_with_versions(state: &State, object: &Versioned) -> v1::Value {
+pub(super) fn value_with_versions(
+    state: &State,
+    rights: &Rights,
+    class: Class,
+    object: &Versioned,
+) -> v1::Value {
+    // The length of a password is a hint.
+    let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let labels = |number| {
         let canary = Some(format!("canary={}", object.canary)).filter(|_| tried == Some(number));
@@ -146,19 +195,33 @@ pub(super) fn value_with_versions(state: &State, object: &Versioned) -> v1::Valu
         number: version.number,
         created_at: nanos(version.created_at),
         labels: labels(version.number),
-        size: u64::try_from(version.sealed.value_len()).unwrap_or(u64::MAX),
+        size: if is_read {
+            u64::try_from(version.sealed.value_len()).unwrap_or(u64::MAX)
+        } else {
+            0
+        },
     };
-    v1::Value { versions: object.versions.iter().map(version).collect(), ..value(state, object) }
+    v1::Value {
+        versions: object.versions.iter().map(version).collect(),
+        ..value(state, rights, object)
+    }
 }
 
-/// The value of a config, which is no secret.
-pub(super) fn data(manager: &Manager, object: &Versioned) -> Result<Vec<u8>, Status> {
-    let Some(version) = object.current_version() else { return Ok(Vec::new()) };
+/// The value of a config, for those who may read it.
+pub(super) fn data(
+    manager: &Manager,
+    rights: &Rights,
+    object: &Versioned,
+) -> Result<Vec<u8>, Status> {
+    let is_read = rights.may(Verb::Read, Kind::Config, object.name.as_str());
+    let Some(version) = object.current_version().filter(|_| is_read) else { return Ok(Vec::new()) };
     let opened = manager.open_version(Class::Config, object.id, version)?;
     Ok(opened.expose().to_vec())
 }
 
-pub(super) fn task(state: &State, task: &Task) -> v1::Task {
+pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
+    let service_name = state.holder_name(task.service);
+    let is_read = rights.may(Verb::Read, Kind::Service, &service_name);
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);
@@ -171,19 +234,25 @@ pub(super) fn task(state: &State, task: &Task) -> v1::Task {
         state: task.status.state.number(),
         desired_state: task.desired.number(),
         status_at: nanos(task.status.at),
-        error: task.status.error.clone(),
+        // It may quote the command, or what a health check printed.
+        error: if is_read || task.status.error.is_empty() {
+            task.status.error.clone()
+        } else {
+            HIDDEN.to_owned()
+        },
         exit_code: task.status.exit_code,
-        command: spec.map_or_else(String::new, |spec| shown_command(spec)),
+        command: spec.map_or_else(String::new, |spec| shown_command(spec, is_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
-        service_name: state.holder_name(task.service),
+        service_name,
         created_at: nanos(task.created_at),
     }
 }
 
 /// The command's beginning: a list of tasks repeats it.
-fn shown_command(spec: &TaskSpec) -> String {
+fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
     let image = spec.image.as_ref().map(|image| image.reference.as_str());
-    let words = image.into_iter().chain(spec.command.iter().map(String::as_str));
+    let words =
+        image.into_iter().chain(spec.command.iter().map(String::as_str).filter(|_| is_read));
     let mut text = words.collect::<Vec<_>>().join(" ");
     text.truncate(text.floor_char_boundary(COMMAND_SHOWN_BYTES));
     text

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use proto::v1::{
-    audit_server, backup_server, certificates_server, configs_server, events_server, nodes_server,
-    roots_server, secrets_server, services_server, swarm_server, tickets_server, tokens_server,
+    access_server, audit_server, backup_server, certificates_server, configs_server, events_server,
+    nodes_server, roots_server, secrets_server, services_server, swarm_server, tickets_server,
+    tokens_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -54,6 +55,7 @@ impl Service<Request<Body>> for Dispatch {
             events_server::SERVICE_NAME => answer!(events_server::EventsServer),
             backup_server::SERVICE_NAME => answer!(backup_server::BackupServer),
             audit_server::SERVICE_NAME => answer!(audit_server::AuditServer),
+            access_server::SERVICE_NAME => answer!(access_server::AccessServer),
             _ => {
                 let unknown = errors::no_such_call();
                 Box::pin(async move { Ok(unknown.into_http()) })

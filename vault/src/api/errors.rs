@@ -7,7 +7,7 @@ use vault_core::service::ChangeError;
 
 use super::request_error::RequestError;
 use crate::audit::code_of;
-use crate::manager::{self, FoundError, LockingError, ValueError};
+use crate::manager::{self, AccessError, FoundError, LockingError, ValueError};
 use crate::node::join::JoinError;
 use crate::node::{CallError, ForceError, InitError, LeaveError, UnlockError};
 use crate::os::error_chain::chain;
@@ -32,6 +32,17 @@ pub(super) fn of_refusal(refusal: &Refusal) -> Status {
         _ => refusal.to_string(),
     };
     Status::new(code, text)
+}
+
+/// So that a call gives a refusal back by `?`.
+pub(super) trait OrStatus<T> {
+    fn or_status(self) -> Result<T, Status>;
+}
+
+impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
+    fn or_status(self) -> Result<T, Status> {
+        self.map_err(|refusal| of_refusal(&refusal.into()))
+    }
 }
 
 fn of_propose(error: &ProposeError) -> Status {
@@ -186,6 +197,17 @@ impl From<CallError> for Status {
 impl From<manager::CallError> for Status {
     fn from(error: manager::CallError) -> Self {
         of_manager_call(&error)
+    }
+}
+
+impl From<AccessError> for Status {
+    fn from(error: AccessError) -> Self {
+        match error {
+            AccessError::Call(error) => error.into(),
+            AccessError::Value(_) | AccessError::Key(_) | AccessError::Issue(_) => {
+                Self::internal(chain(&error))
+            }
+        }
     }
 }
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::Stream;
 use pki::client::Holder;
+use pki::public::KeyDigest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -54,29 +54,51 @@ const GONE_EVERY: Duration = Duration::from_secs(2);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Who is at the other end, by the kernel's word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub uid: u32,
     pub pid: Option<i32>,
-    /// The user whom it is counted for.
-    pub counted_as: u32,
+    /// Whom it is counted for.
+    pub counted_as: LimitKey,
+    /// Set for one that came over the network.
+    pub proof: Option<Proof>,
 }
 
-impl Peer {
-    pub(super) fn key(self) -> LimitKey {
-        LimitKey::User(self.counted_as)
-    }
+/// What somebody on another machine proved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Proof {
+    /// A certificate of `--tls-ca`.
+    Certificate(Arc<Holder>),
+    /// A key, which may be a session.
+    Key(KeyDigest),
+}
+
+/// Who takes connections once it is known what they speak.
+#[derive(Clone)]
+pub(super) struct Servers {
+    pub grpc: mpsc::Sender<io::Result<Connection>>,
+    /// gRPC for strangers, who get very few calls at a time.
+    pub logins: mpsc::Sender<io::Result<Connection>>,
+    pub docker: Arc<dyn Fn(Connection) + Send + Sync>,
+}
+
+/// Connections for a server of gRPC, as they come.
+pub(super) type Incoming = ReceiverStream<io::Result<Connection>>;
+
+/// The way to a server of gRPC.
+pub(super) fn incoming() -> (mpsc::Sender<io::Result<Connection>>, Incoming) {
+    let (sorted, connections) = mpsc::channel(SORTED_MAX);
+    (sorted, ReceiverStream::new(connections))
 }
 
 /// One connection.
 pub(super) struct Connection {
     stream: Corked<UnixStream>,
     peer: Peer,
-    /// Set for one that came over the network.
-    remote: Option<RemotePeer>,
+    /// Of one that came over the network: done once it is closed.
+    cut: Option<oneshot::Receiver<Infallible>>,
     /// What was read to find out who speaks, until it is read again.
     said: VecDeque<u8>,
-    key: LimitKey,
     /// None if somebody else looks whether it is lost.
     place: Option<ConnectionSlot>,
     /// Given back once the stream is closed. None for one that came over the network: that is counted there.
@@ -85,28 +107,21 @@ pub(super) struct Connection {
 
 /// Who is at the other end of a connection that came by TLS.
 pub(super) struct RemotePeer {
-    pub holder: Arc<Holder>,
+    pub proof: Proof,
     /// Done once the connection is closed.
     pub cut: oneshot::Receiver<Infallible>,
 }
 
-/// Connections of gRPC, as they come; those of HTTP/1 are given to `docker`. A failed accept never ends the server.
-pub(super) fn connections(
-    socket: UnixListener,
-    docker: impl Fn(Connection) + Clone + Send + 'static,
-) -> impl Stream<Item = io::Result<Connection>> {
-    let (sorted, connections) = mpsc::channel(SORTED_MAX);
+/// Gives each connection to the server whose language it speaks, until that of gRPC ends. A failed accept ends nothing.
+pub(super) async fn sort_connections(socket: UnixListener, servers: Servers) {
     let (places, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
-    tokio::spawn(async move {
-        loop {
-            let connection = tokio::select! {
-                connection = accept(&socket, &places, &open) => connection,
-                () = sorted.closed() => return,
-            };
-            tokio::spawn(sort(connection, sorted.clone(), docker.clone()));
-        }
-    });
-    ReceiverStream::new(connections)
+    loop {
+        let connection = tokio::select! {
+            connection = accept(&socket, &places, &open) => connection,
+            () = servers.grpc.closed() => return,
+        };
+        tokio::spawn(sort(connection, servers.clone()));
+    }
 }
 
 async fn accept(
@@ -119,14 +134,16 @@ async fn accept(
         let accepted = socket.accept().await.and_then(|(stream, _)| {
             let peer = stream.peer_cred()?;
             let (uid, pid) = (peer.uid(), peer.pid());
-            Ok((stream, Peer { uid, pid, counted_as: counted_as(uid) }))
+            Ok((
+                stream,
+                Peer { uid, pid, counted_as: LimitKey::User(counted_as(uid)), proof: None },
+            ))
         });
         match accepted {
             Ok((stream, peer)) => {
                 let (stream, said) = (Corked::new(stream), VecDeque::new());
-                let key = peer.key();
-                let place = Some(places.take(key));
-                return Connection { stream, peer, remote: None, said, key, place, _open: open };
+                let place = Some(places.take(peer.counted_as));
+                return Connection { stream, peer, cut: None, said, place, _open: open };
             }
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
@@ -136,15 +153,11 @@ async fn accept(
     }
 }
 
-async fn sort(
-    mut connection: Connection,
-    grpc: mpsc::Sender<io::Result<Connection>>,
-    docker: impl Fn(Connection),
-) {
+async fn sort(mut connection: Connection, servers: Servers) {
     match connection.greeting().await {
         // While the server ends nobody takes it.
-        Some(true) => drop(grpc.send(Ok(connection)).await),
-        Some(false) => docker(connection),
+        Some(true) => drop(servers.grpc.send(Ok(connection)).await),
+        Some(false) => (servers.docker)(connection),
         None => {}
     }
 }
@@ -155,10 +168,9 @@ const NOBODY: u32 = u32::MAX - 1;
 impl Connection {
     /// One that came by TLS, and ends here. Whoever carries it looks whether its place is lost.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
-        let peer = Peer { uid: NOBODY, pid: None, counted_as: NOBODY };
-        let stream = Corked::new(stream);
-        let (remote, said) = (Some(remote), VecDeque::new());
-        Self { stream, peer, remote, said, key, place: None, _open: None }
+        let peer = Peer { uid: NOBODY, pid: None, counted_as: key, proof: Some(remote.proof) };
+        let (stream, said) = (Corked::new(stream), VecDeque::new());
+        Self { stream, peer, cut: Some(remote.cut), said, place: None, _open: None }
     }
 
     /// Fails once its place is lost; else whoever asks is woken then.
@@ -166,23 +178,16 @@ impl Connection {
         self.place.as_mut().map_or(Ok(()), |place| place.poll(context))
     }
 
-    /// Whom what it says is counted for.
-    pub(super) fn key(&self) -> LimitKey {
-        self.key
-    }
-
-    /// Whose certificate it came with, if it came over the network.
-    pub(super) fn holder(&self) -> Option<Arc<Holder>> {
-        self.remote.as_ref().map(|remote| Arc::clone(&remote.holder))
-    }
-
-    /// Waits for the first request of HTTP/1. `None` if none comes in time.
-    pub(super) async fn greeted(mut self) -> Option<Self> {
-        matches!(self.greeting().await, Some(false)).then_some(self)
+    /// Writes an answer, and reads on until the other side hangs up: a close with unread bytes could lose the answer.
+    pub(super) async fn say_last(mut self, answer: &[u8]) {
+        self.stream.uncork();
+        if self.write_all(answer).await.is_ok() && self.shutdown().await.is_ok() {
+            tokio::io::copy(&mut self, &mut tokio::io::sink()).await.ok();
+        }
     }
 
     /// Reads how the other side begins: whether it speaks HTTP/2. `None` if it says too little in time, or loses its place.
-    async fn greeting(&mut self) -> Option<bool> {
+    pub(super) async fn greeting(&mut self) -> Option<bool> {
         let Self { stream, said, place, .. } = self;
         let greeting = timeout(GREETING_DEADLINE, greeting(stream, said));
         let greeted = match place {
@@ -270,8 +275,7 @@ impl Connection {
     pub(super) fn of_docker(&mut self) -> io::Result<OtherEnd> {
         self.stream.uncork();
         let descriptor = self.stream.get_ref().as_fd().try_clone_to_owned()?;
-        let cut = self.remote.take().map(|remote| remote.cut);
-        Ok(OtherEnd { descriptor, cut, place: self.place.take() })
+        Ok(OtherEnd { descriptor, cut: self.cut.take(), place: self.place.take() })
     }
 }
 
@@ -279,7 +283,7 @@ impl Connected for Connection {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
-        self.peer
+        self.peer.clone()
     }
 }
 

@@ -1,10 +1,12 @@
-//! The calls of people and their tools, by the Unix socket.
+//! The calls of people and their tools, by the Unix socket or from other machines.
 
+mod access;
 mod audit;
 mod audit_scan;
 mod backup;
 mod certificates;
 mod events;
+mod login;
 pub(crate) mod logs;
 mod nodes;
 mod roots;
@@ -12,6 +14,7 @@ mod secrets;
 mod services;
 mod specs;
 pub(crate) mod status;
+mod subjects;
 mod swarm;
 mod tickets;
 mod tokens;

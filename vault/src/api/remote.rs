@@ -1,8 +1,10 @@
-//! Docker's API over TCP, for clients on other machines: by TLS 1.3 alone, and only for who has a certificate of the CA that
-//! was named. Behind it they are what members of the socket's group are, and never root.
+//! `--api-addr`, for people and programs on other machines: gRPC and Docker's API by TLS 1.3. A caller proves a key that is a
+//! session, or has a certificate of `--tls-ca`. Anybody else may log in, for a few seconds. Nobody is root here.
 
+mod certificate;
 mod client;
 mod files;
+mod visitor;
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,8 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::client::Holder;
+use pki::login::certificate_pem;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
+use serde_json::json;
 use tokio::io::{AsyncWriteExt as _, copy, split};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -22,26 +25,28 @@ use tokio_rustls::server::TlsStream;
 use vault_core::places::{LimitKey, Share};
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
-use super::docker;
-use super::listener::{Connection, RemotePeer};
-use crate::manager::meters::Meters;
+use super::listener::{Connection, Proof, RemotePeer, Servers};
+use crate::manager::client_certificates::ApiPort;
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::os::error_chain::chain;
+use crate::tls;
 
-use client::{Client, LOOK_EVERY};
+use certificate::Certificates;
+use client::LOOK_EVERY;
 use files::{Files, Found, Present};
+use visitor::Visitor;
 
 pub(crate) use files::TlsFiles;
 
 /// Connections at one time. They take no place from those of this machine. One more, and the client with the most loses the
 /// oldest.
 const CONNECTIONS: Share = Share { total: 256, each: 128 };
-/// The same of those that have not proved themselves yet, by their addresses.
+/// The same of those that have not proved themselves yet, or are to log in, by their addresses.
 const HANDSHAKES: Share = Share { total: 256, each: 256 };
 /// Open connections, those among them that lost their place and are not closed yet. More wait in the kernel.
 const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + 64;
-/// As on the node port.
+/// As on the node port; and as long again for a stranger to log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// From a client that lost its power, say, nothing will ever come.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -67,11 +72,21 @@ pub(crate) enum RemoteError {
     CaEnded { path: PathBuf },
 }
 
-/// The port, and how it proves itself.
+/// The port, and the files of `--tls-ca`, `--tls-cert` and `--tls-key` if there are any.
 pub(crate) struct Remote {
     listener: TcpListener,
-    files: Files,
-    found: Found,
+    port: ApiPort,
+    files: Option<(Files, Found)>,
+}
+
+/// What all connections share.
+struct Door {
+    daemon: Arc<Daemon>,
+    acceptor: TlsAcceptor,
+    certificates: Arc<Certificates>,
+    present: watch::Sender<Option<Arc<Present>>>,
+    places: Arc<ConnectionSlots>,
+    servers: Servers,
 }
 
 /// Ends with it.
@@ -85,51 +100,52 @@ impl Drop for Serving {
 
 impl Remote {
     /// Takes the port, and reads the files: what is wrong with them is said at the start.
-    pub(crate) async fn bind(addr: SocketAddr, files: TlsFiles) -> Result<Self, RemoteError> {
-        let (files, found) = Files::open(files, clock::now().secs())?;
-        let listener = TcpListener::bind(addr).await;
-        let listener = listener.map_err(|source| RemoteError::Listen { addr, source })?;
-        Ok(Self { listener, files, found })
+    pub(crate) async fn bind(port: ApiPort, files: Option<TlsFiles>) -> Result<Self, RemoteError> {
+        let files = files.map(|files| Files::open(files, clock::now().secs())).transpose()?;
+        let failed = |source| RemoteError::Listen { addr: port.addr, source };
+        let listener = TcpListener::bind(port.addr).await.map_err(failed)?;
+        let addr = listener.local_addr().map_err(failed)?;
+        Ok(Self { listener, port: ApiPort { addr, ..port }, files })
     }
 
-    pub(crate) fn start(self, daemon: &Arc<Daemon>) -> Serving {
-        match self.listener.local_addr() {
-            Ok(at) => tracing::info!(%at, "Docker's API is served by TLS"),
-            Err(error) => {
-                tracing::warn!(%error, "Docker's API is served at an unknown address");
-            }
-        }
-        let meters = Arc::clone(daemon.meters());
-        Serving(tokio::spawn(self.serve(meters, docker(Arc::clone(daemon)))).abort_handle())
+    pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> Serving {
+        tracing::info!(at = %self.port.addr, "Docker's API is served by TLS");
+        daemon.meters().clients.serves_at(self.port.clone());
+        let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
+        let door = Door {
+            daemon: Arc::clone(daemon),
+            acceptor: TlsAcceptor::from(tls::for_people(Arc::<Certificates>::clone(&certificates))),
+            certificates,
+            present: watch::Sender::new(None),
+            places: ConnectionSlots::new(CONNECTIONS),
+            servers,
+        };
+        Serving(tokio::spawn(self.serve(Arc::new(door))).abort_handle())
     }
 
-    async fn serve(
-        self,
-        meters: Arc<Meters>,
-        docker: impl Fn(Connection) + Clone + Send + 'static,
-    ) {
-        let Self { listener, mut files, found } = self;
-        let present = watch::Sender::new(None);
-        take_up(found, &files, &present, &meters);
-        let places = ConnectionSlots::new(CONNECTIONS);
+    async fn serve(self, door: Arc<Door>) {
+        let mut files = self.files.map(|(files, found)| {
+            door.take_up(found, &files);
+            files
+        });
         let arriving = ConnectionSlots::new(HANDSHAKES);
         let open = Arc::new(Semaphore::new(OPEN_MAX));
         let mut looks = interval(LOOK_EVERY);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let accepted = tokio::select! {
-                accepted = accept(&listener, &open) => Some(accepted),
-                _ = looks.tick() => None,
+                accepted = accept(&self.listener, &open) => Some(accepted),
+                _ = looks.tick(), if files.is_some() => None,
             };
-            if let Some(found) = files.look(clock::now().secs()) {
-                take_up(found, &files, &present, &meters);
+            if let Some(files) = &mut files
+                && let Some(found) = files.look(clock::now().secs())
+            {
+                door.take_up(found, files);
             }
             match accepted {
                 Some(Ok((stream, from, permit))) => {
-                    let (present, meters) = (present.subscribe(), Arc::clone(&meters));
                     let place = arriving.take(from.ip());
-                    let greeting = let_in((stream, from), present, meters, place);
-                    tokio::spawn(answer(greeting, Arc::clone(&places), docker.clone(), permit));
+                    tokio::spawn(Arc::clone(&door).answer((stream, from), place, permit));
                 }
                 Some(Err(error)) => {
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -150,104 +166,100 @@ async fn accept(
     Ok((stream, from, permit))
 }
 
-/// From now on connections are judged by what was found, those that are open, too.
-fn take_up(
-    found: Found,
-    files: &Files,
-    present: &watch::Sender<Option<Arc<Present>>>,
-    meters: &Meters,
-) {
-    if let Some(own) = files.own() {
-        meters.clients.serves_with(own.key);
-    }
-    let is_closed = found.present.is_none();
-    present.send_replace(found.present);
-    let trouble = found.trouble.map(|trouble| chain(&trouble));
-    if meters.clients.set_trouble(trouble.clone()) {
-        match trouble {
-            Some(error) if is_closed => {
-                tracing::error!(error, "Docker's API refuses all TLS clients");
+impl Door {
+    /// From now on connections are judged by what was found, those that are open, too.
+    fn take_up(&self, found: Found, files: &Files) {
+        let (clients, pair) = (&self.daemon.meters().clients, files.pair());
+        if let Some(own) = files.own() {
+            clients.serves_with(own.key);
+        }
+        clients.set_brought_issuer(pair.cert.last().map(|last| certificate_pem(last)));
+        self.certificates.bring(pair);
+        let is_closed = found.present.is_none();
+        self.present.send_replace(found.present);
+        let trouble = found.trouble.map(|trouble| chain(&trouble));
+        if clients.set_trouble(trouble.clone()) {
+            match trouble {
+                Some(error) if is_closed => {
+                    tracing::error!(error, "Docker's API refuses all clients of --tls-ca")
+                }
+                Some(error) => {
+                    tracing::error!(error, "Docker's API keeps its previous certificate")
+                }
+                None => tracing::info!("the files of Docker's API can be used again"),
             }
-            Some(error) => {
-                tracing::error!(error, "Docker's API keeps its previous certificate");
+        }
+    }
+
+    /// One connection, until either side ends, or it may not stay any longer. `_open` is given back then.
+    async fn answer(
+        self: Arc<Self>,
+        (stream, from): (TcpStream, SocketAddr),
+        mut place: ConnectionSlot,
+        _open: OwnedSemaphorePermit,
+    ) {
+        let Ok(Some((stream, mut visitor))) = place.keep(self.greet(stream, from)).await else {
+            tracing::debug!(%from, "a client of --api-addr did not prove a key");
+            return;
+        };
+        let (proof, key) = visitor.proof(from);
+        let unknown = match &visitor {
+            Visitor::Stranger(key) => Some(Visitor::why_unknown(&self.daemon, key)),
+            Visitor::Client(_) | Visitor::Session(..) => {
+                place = self.places.take(key);
+                None
             }
-            None => tracing::info!("the files of Docker's API can be used again"),
+        };
+        tokio::select! {
+            // A client that reads nothing keeps no place by that.
+            _ = place.keep(carry(stream, (proof, key), unknown, &self.servers)) => {}
+            () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
+    }
+
+    async fn greet(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<(TlsStream<TcpStream>, Visitor)> {
+        set_socket_keepalive(&stream, true)
+            .and_then(|()| set_tcp_keepidle(&stream, SILENCE_MAX))
+            .and_then(|()| set_tcp_keepintvl(&stream, SILENCE_MAX / 3))
+            .ok()?;
+        stream.set_nodelay(true).ok()?;
+        let stream = timeout(HANDSHAKE_DEADLINE, self.acceptor.accept(stream)).await.ok()?.ok()?;
+        let shown = stream.get_ref().1.peer_certificates()?;
+        let visitor = Visitor::of(shown, from, &self.daemon, self.present.subscribe()).await?;
+        Some((stream, visitor))
     }
 }
 
-/// A client that has proved itself in time, and before too many others came.
-async fn let_in(
-    (stream, from): (TcpStream, SocketAddr),
-    present: watch::Receiver<Option<Arc<Present>>>,
-    meters: Arc<Meters>,
-    mut place: ConnectionSlot,
-) -> Option<(TlsStream<TcpStream>, Client)> {
-    let config = Arc::clone(&present.borrow().as_ref()?.config);
-    let acceptor = TlsAcceptor::from(config);
-    let hardened = set_socket_keepalive(&stream, true)
-        .and_then(|()| set_tcp_keepidle(&stream, SILENCE_MAX))
-        .and_then(|()| set_tcp_keepintvl(&stream, SILENCE_MAX / 3));
-    let greeting = async { timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.ok()?.ok() };
-    let greeted = place.keep(greeting).await.ok().flatten();
-    let Some(stream) = greeted.filter(|_| hardened.is_ok()) else {
-        tracing::debug!(%from, "a client of Docker's API did not prove itself");
-        return None;
-    };
-    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let judged = Client::of(certificates, present, meters)
-        .and_then(|mut client| client.judge().map(|()| client));
-    match judged {
-        Ok(client) => {
-            let holder = &client.certificate.holder;
-            let (name, serial) = (holder.name(), holder.serial_text());
-            tracing::info!(%from, name, serial, "a client of Docker's API connected");
-            Some((stream, client))
-        }
-        Err(refused) => {
-            let reason = chain(&refused);
-            tracing::warn!(%from, reason, "a client of Docker's API was refused");
-            None
-        }
-    }
+/// What a Docker client is told whose key is no session, whatever it asked.
+fn unauthorized(why: &str) -> String {
+    let body = json!({ "message": why }).to_string();
+    let head = "HTTP/1.1 401 Unauthorized\r\nContent-Type: application/json\r\nConnection: close";
+    format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// One client, until either side ends, or it may not stay any longer. `_open` is given back then.
-async fn answer(
-    greeting: impl Future<Output = Option<(TlsStream<TcpStream>, Client)>>,
-    places: Arc<ConnectionSlots>,
-    docker: impl Fn(Connection),
-    _open: OwnedSemaphorePermit,
-) {
-    let Some((stream, mut client)) = greeting.await else { return };
-    let holder = Arc::new(client.certificate.holder.clone());
-    let key = LimitKey::Client(*client.certificate.key.bytes());
-    let mut place = places.take(key);
-    let (name, serial) = (holder.name().to_owned(), holder.serial_text());
-    tokio::select! {
-        // A client that reads nothing keeps no place by that.
-        _ = place.keep(carry(stream, holder, key, docker)) => {}
-        refused = client.refused() => {
-            let reason = chain(&refused);
-            tracing::info!(name, serial, reason, "a connection of Docker's API was closed");
-        }
-    }
-}
-
-/// Behind TLS it is served as one of this machine is.
+/// Behind TLS it is served as one of this machine is. `unknown` says why it is a stranger, if it is one.
 async fn carry(
     stream: TlsStream<TcpStream>,
-    holder: Arc<Holder>,
-    key: LimitKey,
-    docker: impl Fn(Connection),
+    (proof, key): (Proof, LimitKey),
+    unknown: Option<String>,
+    servers: &Servers,
 ) {
     let Ok((ours, theirs)) = UnixStream::pair() else { return };
     // Dropped with this: what is being answered ends then, and what was sent already is not begun.
     let (_carried, cut) = oneshot::channel();
+    let is_key = matches!(proof, Proof::Key(_));
     let speaking = async move {
-        let connection = Connection::of_remote(theirs, key, RemotePeer { holder, cut });
-        if let Some(connection) = connection.greeted().await {
-            docker(connection);
+        let mut connection = Connection::of_remote(theirs, key, RemotePeer { proof, cut });
+        match (connection.greeting().await, unknown) {
+            (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
+            (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
+            (Some(false), None) => (servers.docker)(connection),
+            (Some(false), Some(why)) => connection.say_last(unauthorized(&why).as_bytes()).await,
+            (Some(true), None) | (None, _) => {}
         }
     };
     let ((mut from_client, mut to_client), (mut from_us, mut to_us)) =

@@ -99,6 +99,7 @@ mod tests {
             number: 0,
             at: Timestamp::default(),
             actor,
+            attribution: None,
             touched: vec![],
             outcome: 0,
             request: None,

@@ -6,11 +6,13 @@
 //! Version 4 is version 3, be it without any of these, with the certificate of a caller on another machine before the node:
 //! length u16, name | length u8, serial number
 //! Version 5 is for several calls: has a certificate u8 | that, as in version 4 | number of calls u32, before the node.
+//! Version 6 is version 5 with four texts before the node, each length u16, text: identity, login, binding, detail.
 
 use std::sync::Arc;
 
 use pki::client::Holder;
 use pki::issued::Record as Issued;
+use vault_core::attribution::Attribution;
 use vault_core::command::Actor;
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::time::Timestamp;
@@ -22,6 +24,8 @@ const VERSION_WITH_ISSUED: u8 = 3;
 const VERSION_WITH_CLIENT: u8 = 4;
 /// For several calls.
 const VERSION_OF_SEVERAL: u8 = 5;
+/// The same with who it was, and by which right.
+const VERSION_WITH_ATTRIBUTION: u8 = 6;
 /// The same without the node.
 const VERSION_WITHOUT_NODE: u8 = 1;
 /// In place of a node that is not known.
@@ -39,6 +43,7 @@ pub struct Record {
     pub number: u64,
     pub at: Timestamp,
     pub actor: Actor,
+    pub attribution: Option<Box<Attribution>>,
     pub touched: Vec<ObjectId>,
     /// gRPC's code.
     pub outcome: u32,
@@ -67,6 +72,7 @@ impl Record {
 
     fn version(&self) -> u8 {
         match (&self.actor.client, self.issued.as_slice()) {
+            _ if self.attribution.is_some() => VERSION_WITH_ATTRIBUTION,
             _ if self.times != 1 => VERSION_OF_SEVERAL,
             (Some(_), _) => VERSION_WITH_CLIENT,
             (None, []) => VERSION,
@@ -101,18 +107,23 @@ impl Record {
             bytes.push(u8::try_from(issued.len()).unwrap_or(u8::MAX));
             bytes.extend_from_slice(&issued);
         }
-        if version == VERSION_OF_SEVERAL {
+        if version >= VERSION_OF_SEVERAL {
             bytes.push(u8::from(self.actor.client.is_some()));
         }
         if let Some(client) = &self.actor.client {
-            let (name, serial) = (client.name().as_bytes(), client.serial());
-            bytes.extend_from_slice(&u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes());
-            bytes.extend_from_slice(name);
+            let serial = client.serial();
+            put_text(&mut bytes, client.name());
             bytes.push(u8::try_from(serial.len()).unwrap_or(u8::MAX));
             bytes.extend_from_slice(serial);
         }
-        if version == VERSION_OF_SEVERAL {
+        if version >= VERSION_OF_SEVERAL {
             bytes.extend_from_slice(&self.times.to_le_bytes());
+        }
+        if let Some(Attribution { identity, login, binding, detail }) = self.attribution.as_deref()
+        {
+            for text in [identity, login, binding, detail] {
+                put_text(&mut bytes, text);
+            }
         }
         let node = self.actor.node.map_or(NO_NODE, |node| *node.object().as_bytes());
         bytes.extend_from_slice(&node);
@@ -122,7 +133,7 @@ impl Record {
     /// Reads a record; `None` for one of a newer version.
     pub(super) fn decode(number: u64, bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
-        if !(VERSION_WITHOUT_NODE..=VERSION_OF_SEVERAL).contains(version) {
+        if !(VERSION_WITHOUT_NODE..=VERSION_WITH_ATTRIBUTION).contains(version) {
             return None;
         }
         let mut rest = rest;
@@ -131,9 +142,7 @@ impl Record {
             uid: u32::from_le_bytes(take(&mut rest)?),
             pid: u32::from_le_bytes(take(&mut rest)?),
             call: u16::from_le_bytes(take(&mut rest)?),
-            node: None,
-            client: None,
-            caller: None,
+            ..Actor::NOBODY
         };
         let outcome = u32::from_le_bytes(take(&mut rest)?);
         let index = u64::from_le_bytes(take(&mut rest)?);
@@ -154,25 +163,40 @@ impl Record {
         let touched = ids.collect::<Option<_>>()?;
         let issued = match *version {
             VERSION_WITH_ISSUED => Some(take_issued(&mut rest)?).filter(|all| !all.is_empty())?,
-            VERSION_WITH_CLIENT | VERSION_OF_SEVERAL => take_issued(&mut rest)?,
+            VERSION_WITH_CLIENT.. => take_issued(&mut rest)?,
             _ => Vec::new(),
         };
         let has_client = match *version {
             VERSION_WITH_CLIENT => true,
-            VERSION_OF_SEVERAL => take::<1>(&mut rest)? == [1],
+            VERSION_OF_SEVERAL.. => take::<1>(&mut rest)? == [1],
             _ => false,
         };
         if has_client {
             actor.client = Some(Arc::new(take_client(&mut rest)?));
         }
         let times = match *version {
-            VERSION_OF_SEVERAL => u32::from_le_bytes(take(&mut rest)?),
+            VERSION_OF_SEVERAL.. => u32::from_le_bytes(take(&mut rest)?),
             _ => 1,
+        };
+        let attribution = match *version {
+            VERSION_WITH_ATTRIBUTION => Some(Box::new(take_attribution(&mut rest)?)),
+            _ => None,
         };
         if has_request > 1 || !rest.is_empty() {
             return None;
         }
-        Some(Self { number, at, actor, touched, outcome, request, index, issued, times })
+        Some(Self {
+            number,
+            at,
+            actor,
+            attribution,
+            touched,
+            outcome,
+            request,
+            index,
+            issued,
+            times,
+        })
     }
 }
 
@@ -187,14 +211,30 @@ fn take_issued(bytes: &mut &[u8]) -> Option<Vec<Arc<Issued>>> {
     (0..count).map(one).collect()
 }
 
-fn take_client(bytes: &mut &[u8]) -> Option<Holder> {
+fn put_text(bytes: &mut Vec<u8>, text: &str) {
+    let length = text.floor_char_boundary(u16::MAX.into());
+    bytes.extend_from_slice(&u16::try_from(length).unwrap_or(u16::MAX).to_le_bytes());
+    bytes.extend_from_slice(&text.as_bytes()[..length]);
+}
+
+fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
     let length = usize::from(u16::from_le_bytes(take(bytes)?));
-    let (name, rest) = bytes.split_at_checked(length)?;
+    let (text, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
+    std::str::from_utf8(text).ok()
+}
+
+fn take_attribution(bytes: &mut &[u8]) -> Option<Attribution> {
+    let mut text = || take_text(bytes).map(str::to_owned);
+    Some(Attribution { identity: text()?, login: text()?, binding: text()?, detail: text()? })
+}
+
+fn take_client(bytes: &mut &[u8]) -> Option<Holder> {
+    let name = take_text(bytes)?;
     let [length] = take(bytes)?;
     let (serial, rest) = bytes.split_at_checked(usize::from(length))?;
     *bytes = rest;
-    Some(Holder::new(std::str::from_utf8(name).ok()?, serial))
+    Some(Holder::new(name, serial))
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
@@ -219,9 +259,9 @@ mod tests {
                 pid: 77,
                 call: 20,
                 node: Some(NodeId::from_entropy([3; 17])),
-                client: None,
-                caller: None,
+                ..Actor::NOBODY
             },
+            attribution: None,
             touched: vec![ObjectId::from_entropy([1; 17]), ObjectId::from_entropy([2; 17])],
             outcome: 6,
             request: Some([8; 16]),
@@ -241,7 +281,11 @@ mod tests {
         let with_both = Record { actor: with_client.actor.clone(), ..with_issued.clone() };
         let several = Record { times: 9, ..record.clone() };
         let several_of_client = Record { times: 9, ..with_client.clone() };
+        let [identity, login, binding, detail] =
+            ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
+        let attribution = Some(Box::new(Attribution { identity, login, binding, detail }));
         for (golden, record) in [
+            ("audit-record-6", Record { attribution, ..record.clone() }),
             ("audit-record-2", record),
             ("audit-record-5", several),
             ("audit-record-5-client", several_of_client),

@@ -1,6 +1,7 @@
 //! gRPC's code for each refusal, as callers are told it and the audit keeps it.
 
 use tonic::Code;
+use vault_core::access::RefusalKind;
 use vault_core::command::Refusal;
 use vault_core::root::RootRefusal;
 
@@ -43,6 +44,13 @@ pub(crate) fn code_of(refusal: &Refusal) -> Code {
         | Refusal::Root(RootRefusal::Signer) => Code::Unavailable,
         Refusal::NodesTooMany { .. } | Refusal::TokensTooMany { .. } => Code::ResourceExhausted,
         Refusal::RootOnly { .. } => Code::PermissionDenied,
+        Refusal::Access(refusal) => match refusal.kind {
+            RefusalKind::Unauthenticated => Code::Unauthenticated,
+            RefusalKind::Denied => Code::PermissionDenied,
+            RefusalKind::NotFound => Code::NotFound,
+            RefusalKind::Invalid => Code::InvalidArgument,
+            RefusalKind::Full => Code::ResourceExhausted,
+        },
         Refusal::Ambiguous { .. }
         | Refusal::NodesAlike { .. }
         | Refusal::NoLabel { .. }

@@ -24,13 +24,20 @@ fn open_at(path: &Path) -> Result<Audit, LogError> {
 
 fn called(call: u16) -> Called {
     let actor = Actor { pid: 1, call, ..Actor::NOBODY };
-    Called { at: Timestamp::from_nanos(1), actor, key: None, touched: vec![], outcome: 0 }
+    Called {
+        at: Timestamp::from_nanos(1),
+        actor,
+        attribution: None,
+        key: None,
+        touched: vec![],
+        outcome: 0,
+    }
 }
 
 fn written(index: u64) -> Written {
     let actor = Actor { pid: 1, call: 20, ..Actor::NOBODY };
     let at = Timestamp::from_nanos(index);
-    Written { index, at, request: None, actor, touched: vec![], issued: vec![] }
+    Written { index, at, request: None, actor, attribution: None, touched: vec![], issued: vec![] }
 }
 
 /// Ends the writer: it holds the files until all is written.

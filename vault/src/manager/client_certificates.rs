@@ -2,6 +2,7 @@
 //! client in, and the clients whose certificates do not say what they are for.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -26,6 +27,34 @@ struct Known {
     others: VecDeque<KeyDigest>,
     without_purpose: VecDeque<(Holder, Instant)>,
     trouble: Option<String>,
+    port: Option<ApiPort>,
+    brought_issuer: Option<String>,
+}
+
+/// Where `--api-addr` is served.
+#[derive(Clone, Debug)]
+pub struct ApiPort {
+    pub addr: SocketAddr,
+    /// Of `--api-name`.
+    pub names: Vec<String>,
+}
+
+impl ApiPort {
+    /// What people may call this manager, the best first. `node_addr` is where other nodes reach it.
+    pub fn names(&self, node_addr: &str) -> Vec<String> {
+        let addrs = [Some(self.addr), node_addr.parse().ok()].into_iter().flatten();
+        let mut ips: Vec<_> =
+            addrs.map(|addr| addr.ip()).filter(|ip| !ip.is_unspecified()).collect();
+        ips.dedup();
+        self.names.iter().cloned().chain(ips.iter().map(ToString::to_string)).collect()
+    }
+
+    /// `HOST:PORT` for an invitation.
+    pub fn addr_for_people(&self, node_addr: &str) -> String {
+        let (host, port) =
+            (self.names(node_addr).into_iter().next().unwrap_or_default(), self.addr.port());
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
 }
 
 /// Puts one behind all others, and lets the oldest go.
@@ -38,6 +67,26 @@ fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bo
 }
 
 impl Clients {
+    /// This daemon serves people there.
+    pub fn serves_at(&self, port: ApiPort) {
+        self.0.lock().port = Some(port);
+    }
+
+    /// Where it does, if it does.
+    pub fn port(&self) -> Option<ApiPort> {
+        self.0.lock().port.clone()
+    }
+
+    /// The last certificate of `--tls-cert`, in PEM: a Docker client that trusts it believes this manager.
+    pub fn set_brought_issuer(&self, pem: Option<String>) {
+        self.0.lock().brought_issuer = pem;
+    }
+
+    /// That certificate, if there is one.
+    pub fn brought_issuer(&self) -> Option<String> {
+        self.0.lock().brought_issuer.clone()
+    }
+
     /// This manager serves with this key from now on.
     pub fn serves_with(&self, key: KeyDigest) {
         keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |known| *known == key);

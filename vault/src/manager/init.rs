@@ -175,6 +175,7 @@ impl Root {
             lock_version: if unlock_key.is_some() { FIRST_LOCK } else { 0 },
             backups: Backups::default(),
             roots: Roots::default(),
+            api_root: None,
         };
         Ok(Self { cluster, key: document })
     }

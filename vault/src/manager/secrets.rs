@@ -1,8 +1,6 @@
 //! Secrets and configs, as asked for: values are sealed here, and what was asked becomes one command.
 //! Functions named after secrets work on configs, too: `class` says which.
 
-use std::sync::Arc;
-
 use ring::digest;
 use vault_core::command::{Action, DestroyVersion, NewObject, NewVersion, Refusal, UpdateObject};
 use vault_core::driver::Driver;
@@ -106,7 +104,8 @@ impl Manager {
                 // It was done before, whatever became of what it names.
                 return Changed::of(view.state.index(), known.clone());
             }
-            let sealed = self.seal_next(&view.state, class, &versions, readers, label.as_ref())?;
+            let sealed =
+                self.seal_next((&view.state, &context), class, &versions, readers, label.as_ref())?;
             match self.act_for(context.clone(), Action::Rotate(class, sealed)).await {
                 Err(CallError::Refused(late)) if late.is_sealed_too_late() && tries_left > 0 => {}
                 other => return other,
@@ -117,7 +116,7 @@ impl Manager {
 
     fn seal_next(
         &self,
-        state: &State,
+        (state, context): (&State, &RequestContext),
         class: Class,
         versions: &[NextVersion],
         readers: Readers,
@@ -129,8 +128,9 @@ impl Manager {
             Readers::All => (true, 0),
             Readers::First(tasks) => (false, tasks),
         };
+        let rights = self.rights(state, context);
         let seal_one = |version: &NextVersion| {
-            let object = find_secret(state, class, &version.reference)?;
+            let object = rights.find_value(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
             let (id, number) = (object.id, object.next);
             let seal_context = self.seal_context(class, id, number);
@@ -155,19 +155,25 @@ impl Manager {
         Ok(is_same)
     }
 
-    /// Of each version, whether its value is another one than the current.
-    pub fn are_new(
+    /// The IDs of the objects that references name, among those that the caller may see.
+    async fn find_values(
         &self,
-        state: &State,
+        context: &RequestContext,
         class: Class,
-        versions: &[NextVersion],
-    ) -> Result<Vec<bool>, ValueError> {
-        let is_new = |version: &NextVersion| match find_secret(state, class, &version.reference) {
-            Ok(object) => Ok(!self.is_current(class, object, &version.value)?),
-            // What is not found is said where it is changed.
-            Err(_) => Ok(true),
-        };
-        versions.iter().map(is_new).collect()
+        references: &[&str],
+    ) -> Result<Vec<ObjectId>, CallError> {
+        let view = self.read().await?;
+        let rights = self.rights(&view.state, context);
+        references.iter().map(|one| Ok(rights.find_value(&view.state, class, one)?.id)).collect()
+    }
+
+    async fn find_value(
+        &self,
+        context: &RequestContext,
+        class: Class,
+        reference: &str,
+    ) -> Result<ObjectId, CallError> {
+        Ok(self.find_values(context, class, &[reference]).await?.pop().expect("one was asked for"))
     }
 
     /// Makes other versions current: all or none.
@@ -177,12 +183,9 @@ impl Manager {
         class: Class,
         targets: Vec<(String, VersionRef)>,
     ) -> Result<Changed, CallError> {
-        let view = self.read().await?;
-        let found = targets.into_iter().map(|(reference, version)| {
-            Ok((find_secret(&view.state, class, &reference)?.id, version))
-        });
-        let targets = found.collect::<Result<Vec<_>, Refusal>>()?;
-        let objects = targets.iter().map(|(id, _)| *id).collect();
+        let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
+        let objects = self.find_values(&context, class, &references).await?;
+        let targets = objects.iter().copied().zip(targets.into_iter().map(|one| one.1)).collect();
         self.change(context, objects, Action::Activate(class, targets)).await
     }
 
@@ -193,9 +196,8 @@ impl Manager {
         class: Class,
         references: &[String],
     ) -> Result<Changed, CallError> {
-        let view = self.read().await?;
-        let found = references.iter().map(|one| Ok(find_secret(&view.state, class, one)?.id));
-        let ids = found.collect::<Result<Vec<_>, Refusal>>()?;
+        let references: Vec<_> = references.iter().map(String::as_str).collect();
+        let ids = self.find_values(&context, class, &references).await?;
         self.change(context, ids.clone(), Action::Rollback(class, ids)).await
     }
 
@@ -207,7 +209,7 @@ impl Manager {
         reference: &str,
         (number, is_forced): (u32, bool),
     ) -> Result<Changed, CallError> {
-        let id = find_secret(&self.read().await?.state, class, reference)?.id;
+        let id = self.find_value(&context, class, reference).await?;
         let one = DestroyVersion { id, number, is_forced };
         self.change(context, vec![id], Action::DestroyVersion(class, one)).await
     }
@@ -220,7 +222,7 @@ impl Manager {
         reference: &str,
         change: impl FnOnce(ObjectId) -> UpdateObject,
     ) -> Result<Changed, CallError> {
-        let id = find_secret(&self.read().await?.state, class, reference)?.id;
+        let id = self.find_value(&context, class, reference).await?;
         self.change(context, vec![id], Action::Update(class, change(id))).await
     }
 
@@ -231,7 +233,7 @@ impl Manager {
         class: Class,
         reference: &str,
     ) -> Result<Changed, CallError> {
-        let id = find_secret(&self.read().await?.state, class, reference)?.id;
+        let id = self.find_value(&context, class, reference).await?;
         self.change(context, vec![id], Action::Remove(class, id)).await
     }
 }
@@ -242,14 +244,4 @@ impl Manager {
 fn have_one_digest(one: &[u8], other: &[u8]) -> bool {
     let digest = |bytes| digest::digest(&digest::SHA256, bytes);
     digest(one).as_ref() == digest(other).as_ref()
-}
-
-/// The object that a reference names.
-pub fn find_secret<'a>(
-    state: &'a State,
-    class: Class,
-    reference: &str,
-) -> Result<&'a Arc<Versioned>, Refusal> {
-    let found = state.of_class(class).find(reference);
-    found.map_err(|failed| Refusal::lookup(class, reference, failed))
 }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use vault_core::command::{Action, ObjectKind, Refusal, UpdateService};
+use vault_core::access::{Kind, Verb};
+use vault_core::command::{Action, UpdateService};
 use vault_core::id::ServiceId;
 use vault_core::service::{Service, ServiceSpec, refuse_stale_pins};
 
@@ -30,8 +31,15 @@ impl Manager {
         spec: ServiceSpec,
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
-        let service = self.find_service(reference).await?;
-        refuse_stale_pins(&service, &spec)?;
+        let service = self.find_service(&context, reference).await?;
+        // Only for those who may read its specification.
+        if self.consensus.with_state(|state| self.rights(state, &context)).may(
+            Verb::Read,
+            Kind::Service,
+            service.spec.name.as_str(),
+        ) {
+            refuse_stale_pins(&service, &spec)?;
+        }
         let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
         let update = UpdateService { id, expected, spec: Box::new(spec) };
         self.change(context, vec![id.object()], Action::UpdateService(update)).await
@@ -44,7 +52,7 @@ impl Manager {
         reference: &str,
         expected: Option<u64>,
     ) -> Result<Changed, CallError> {
-        let service = self.find_service(reference).await?;
+        let service = self.find_service(&context, reference).await?;
         let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
         self.change(context, vec![id.object()], Action::RollbackService(id, expected)).await
     }
@@ -55,16 +63,17 @@ impl Manager {
         context: RequestContext,
         reference: &str,
     ) -> Result<Changed, CallError> {
-        let id = self.find_service(reference).await?.id;
+        let id = self.find_service(&context, reference).await?.id;
         self.change(context, vec![id.object()], Action::RemoveService(id)).await
     }
 
     /// The service as it is now. Whoever is let change it is held to that: root may make it its own meanwhile.
-    async fn find_service(&self, reference: &str) -> Result<Arc<Service>, CallError> {
+    async fn find_service(
+        &self,
+        context: &RequestContext,
+        reference: &str,
+    ) -> Result<Arc<Service>, CallError> {
         let view = self.read().await?;
-        let found = view.state.services().find(reference);
-        let service =
-            found.map_err(|failed| Refusal::lookup(ObjectKind::Service, reference, failed))?;
-        Ok(Arc::clone(service))
+        Ok(Arc::clone(self.rights(&view.state, context).find_service(&view.state, reference)?))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pki::token::JoinToken;
 use vault_core::access::Call;
+use vault_core::access::Verb;
 use vault_core::command::{Action, Actor, Refusal};
 use vault_core::id::{NodeId, ServiceId, TokenId};
 use vault_core::labels::Labels;
@@ -57,8 +58,10 @@ impl Manager {
         if node.role == Role::Manager || node.engine.is_some() {
             return Err(TokenRefused::NoWorker(node.hostname.clone()));
         }
+        let rights = self.rights(&view.state, &asked);
         let is_missing = |grant: &&Grant| {
             let object = view.state.of_class(grant.class).get(grant.object);
+            let object = object.filter(|one| rights.may(Verb::See, grant.class, one.name.as_str()));
             object.is_none_or(|object| object.resolve(&grant.version).is_none())
         };
         let missing = |class: Class| {

@@ -41,8 +41,7 @@ impl Daemon {
             let update = Action::UpdateNode(update(node, &change)?);
             let is_demotion = node.role == Role::Manager && change.role == Some(Role::Worker);
             // Before this manager gives up its office for it.
-            let allowed = view.state.refuse_without_root(context.actor.as_ref(), &update);
-            allowed.map_err(manager::CallError::from)?;
+            manager.judge(&context, &update).await?;
             if is_demotion && node.id == manager.node_id() && view.state.may_lose(node.id) {
                 // Whoever is to go does not lead while it is taken out.
                 manager.consensus().hand_over().await;

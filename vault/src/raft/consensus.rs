@@ -10,13 +10,14 @@ use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use vault_core::command::{Action, Actor, Command, Outcome, Refusal};
+use vault_core::command::{Command, Outcome};
 use vault_core::feature::Level;
 use vault_core::id::ClusterId;
 use vault_core::limits::LEADER_SILENT_MS;
 #[cfg(debug_assertions)]
 use vault_core::planted::{self, Bug};
 use vault_core::request::RequestId;
+use vault_core::state::State;
 use vault_core::time::Timestamp;
 
 use super::config::config;
@@ -490,13 +491,9 @@ impl Consensus {
         self.views.borrow().state.level()
     }
 
-    /// Refuses what only root may ask for to anybody else, as of the newest view.
-    pub fn refuse_without_root(
-        &self,
-        actor: Option<&Actor>,
-        action: &Action,
-    ) -> Result<(), Refusal> {
-        self.views.borrow().state.refuse_without_root(actor, action)
+    /// A short look at the newest state here, without a copy of it. Nothing is applied meanwhile.
+    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&self.views.borrow().state)
     }
 
     /// The time now, as a command is stamped with it.

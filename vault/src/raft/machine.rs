@@ -235,12 +235,14 @@ impl View {
     fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
         let touched = actor.as_ref().map_or_else(Vec::new, |_| command.action.objects());
+        let attribution =
+            actor.as_ref().and_then(|actor| self.state.attribute(actor, &command.action, at));
         let issued_before = self.state.issued().count();
         let Applied { outcome, events } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // A certificate that nobody asked for by a call is told, too.
         if let Some(actor) = actor.or_else(|| (!issued.is_empty()).then_some(Actor::NOBODY)) {
-            let written = Written { index, at, request, actor, touched, issued };
+            let written = Written { index, at, request, actor, attribution, touched, issued };
             done.audited.push((written, Audit::code_of(&outcome)));
         }
         done.events.extend(events);

@@ -211,3 +211,25 @@ impl ClientCertVerifier for KeyAlone {
 
     proves_by_tls13!();
 }
+
+/// Takes any client that proves the key of its certificate. Who that is, is judged behind the handshake.
+#[derive(Debug)]
+pub(super) struct AnyKey;
+
+impl ClientCertVerifier for AnyKey {
+    /// Docker's client shows no certificate that none of these signed.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _own: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    proves_by_tls13!();
+}

@@ -190,6 +190,25 @@ impl Answers {
         answer(v1::InspectValueResponse { value: Some(found), index: 11 })
     }
 
+    /// Two values an answer at most, so that longer requests take several.
+    fn read_secrets(
+        &self,
+        class: Class,
+        request: v1::ReadValuesRequest,
+    ) -> Answer<v1::ReadValuesResponse> {
+        let mut kept = self.kept();
+        let mut values = Vec::new();
+        for one in request.values.iter().take(2) {
+            let stored = class.find(&mut kept, &one.reference)?;
+            let version = if one.version.is_empty() { "current" } else { &one.version };
+            let number = version.parse().unwrap_or_else(|_| stored.tags[version]);
+            let (name, version_index) = (stored.spec.name.clone(), stored.version_index);
+            let value = stored.values[&number].clone();
+            values.push(v1::PlainValue { name, number, version_index, value });
+        }
+        answer(v1::ReadValuesResponse { values, index: 12 })
+    }
+
     fn remove_secret(
         &self,
         class: Class,
@@ -306,7 +325,7 @@ impl Answers {
     }
 }
 
-/// The same nine calls for each of the two services.
+/// The same nine calls for each of the two services, and those that one has alone.
 macro_rules! answers_as {
     ($service:ident, $class:expr, $($call:ident: $request:ident => $response:ident by $by:ident;)*) => {
         #[tonic::async_trait]
@@ -316,9 +335,10 @@ macro_rules! answers_as {
             })*
         }
     };
-    ($service:ident, $class:expr) => {
+    ($service:ident, $class:expr; $($own:tt)*) => {
         answers_as! {
             $service, $class,
+            $($own)*
             create: CreateValuesRequest => CreateValuesResponse by create_secrets;
             list: ListValuesRequest => ListValuesResponse by list_secrets;
             inspect: InspectValueRequest => InspectValueResponse by inspect_secret;
@@ -332,5 +352,5 @@ macro_rules! answers_as {
     };
 }
 
-answers_as!(Secrets, Class::Secret);
-answers_as!(Configs, Class::Config);
+answers_as!(Secrets, Class::Secret; read: ReadValuesRequest => ReadValuesResponse by read_secrets;);
+answers_as!(Configs, Class::Config;);

@@ -139,6 +139,7 @@ fn cluster() -> Action {
         level_version: String::new(),
         unlock_key: None,
         lock_version: 0,
+        api_root: None,
         roots: vault_core::root::Roots::default(),
         backups: vault_core::backups::Backups::default(),
     };

@@ -1,4 +1,10 @@
 //! Who may call what: every call and every kind of caller, in one table.
+//!
+//! For people it says the least that a call needs. Which names they may touch is judged on the command, or on what is shown.
+
+use super::role::Kind::{Access, Audit, Cluster, Config, Node, Secret, Service};
+use super::role::Verb::{Read, Remove, See, Write};
+use super::role::{Kind, Verb};
 
 /// A call that this daemon answers. The numbers stand in the audit and are never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +37,7 @@ pub enum Call {
     SecretsRollback,
     SecretsDestroy,
     SecretsUpdate,
+    SecretsRead,
     TokensCreate,
     TokensList,
     TokensRevoke,
@@ -69,6 +76,20 @@ pub enum Call {
     BackupVerify,
     BackupRestore,
     BackupSchedule,
+    AccessChallenge,
+    AccessLogin,
+    AccessLogout,
+    AccessWhoAmI,
+    AccessCanI,
+    AccessWho,
+    AccessList,
+    AccessGrant,
+    AccessRevoke,
+    AccessInvite,
+    AccessUpdateIdentity,
+    AccessUpdateGroup,
+    AccessRemove,
+    AccessLoginLine,
     RaftVote,
     RaftHeartbeat,
     RaftAppend,
@@ -104,8 +125,10 @@ pub enum Caller {
     Root,
     /// The user of a daemon that runs without root: root of that daemon, and of no host.
     Owner,
-    /// Somebody else whom the socket's mode let in: a member of the group `coffer`.
+    /// Somebody else whom the socket's mode let in, or a client with a certificate of `--tls-ca`.
     Operator,
+    /// Proved a key at `--api-addr`, and no more. The state says whether it is a session.
+    Remote,
     /// A node that proved itself, and whose record says that it is a manager.
     Manager,
     /// A node that proved itself, and whose record says that it is a worker.
@@ -122,8 +145,16 @@ pub enum Caller {
 pub enum Who {
     /// Root alone. The text says why.
     Root(&'static str),
-    /// Those whom the socket let in.
-    Operators,
+    /// Root, and whoever may write the cluster. The text says why.
+    Admin(&'static str),
+    /// Operators, whatever their bindings: it is about this machine, where none can be read then.
+    Socket,
+    /// Whoever has this right, on some name at least.
+    Right(Verb, Kind),
+    /// Whoever is logged in, or an operator.
+    Known,
+    /// Any key on another machine.
+    Login,
     Managers,
     /// Every node of the cluster.
     Nodes,
@@ -134,82 +165,107 @@ pub enum Who {
 }
 
 const ALL_SECRETS: Who = Who::Root("it gives away, or puts in place, every secret of the cluster");
-const ROOT_CERTIFICATE: Who = Who::Root("the root certificate decides which nodes are managers");
-const UNLOCK_KEY: Who = Who::Root("the unlock key opens the managers' disks");
+const ROOT_CERTIFICATE: Who = Who::Admin("the root certificate decides which nodes are managers");
+const UNLOCK_KEY: Who = Who::Admin("the unlock key opens the managers' disks");
 
 /// All calls: number, path on the wire, and who may make them.
 pub const CALLS: &[(Call, u16, &str, Who)] = &[
-    (Call::SwarmInit, 1, "/coffer.v1.Swarm/Init", Who::Operators),
-    (Call::SwarmInspect, 2, "/coffer.v1.Swarm/Inspect", Who::Operators),
-    (Call::SwarmJoinTokens, 3, "/coffer.v1.Swarm/JoinTokens", Who::Operators),
-    (Call::SwarmRotateKeys, 4, "/coffer.v1.Swarm/RotateKeys", Who::Operators),
-    (Call::SwarmKeyStatus, 5, "/coffer.v1.Swarm/KeyStatus", Who::Operators),
+    (Call::SwarmInit, 1, "/coffer.v1.Swarm/Init", Who::Socket),
+    (Call::SwarmInspect, 2, "/coffer.v1.Swarm/Inspect", Who::Right(See, Cluster)),
+    (Call::SwarmJoinTokens, 3, "/coffer.v1.Swarm/JoinTokens", Who::Right(Write, Node)),
+    (Call::SwarmRotateKeys, 4, "/coffer.v1.Swarm/RotateKeys", Who::Right(Write, Node)),
+    (Call::SwarmKeyStatus, 5, "/coffer.v1.Swarm/KeyStatus", Who::Right(See, Cluster)),
     (
         Call::SwarmJoin,
         6,
         "/coffer.v1.Swarm/Join",
         Who::Root("root of the other cluster may run anything on this machine from then on"),
     ),
-    (Call::SwarmLeave, 7, "/coffer.v1.Swarm/Leave", Who::Operators),
-    (Call::SwarmRotateToken, 8, "/coffer.v1.Swarm/RotateToken", Who::Operators),
-    (Call::SwarmStatus, 9, "/coffer.v1.Swarm/Status", Who::Operators),
+    (Call::SwarmLeave, 7, "/coffer.v1.Swarm/Leave", Who::Socket),
+    (Call::SwarmRotateToken, 8, "/coffer.v1.Swarm/RotateToken", Who::Right(Write, Node)),
+    (Call::SwarmStatus, 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster)),
     (Call::SwarmUpdate, 16, "/coffer.v1.Swarm/Update", UNLOCK_KEY),
     (Call::SwarmUnlockKey, 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY),
-    (Call::SwarmUnlock, 18, "/coffer.v1.Swarm/Unlock", Who::Operators),
-    (Call::SwarmAwaitLock, 19, "/coffer.v1.Swarm/AwaitLock", Who::Operators),
-    (Call::NodesList, 10, "/coffer.v1.Nodes/List", Who::Operators),
-    (Call::NodesInspect, 11, "/coffer.v1.Nodes/Inspect", Who::Operators),
-    (Call::NodesUpdate, 12, "/coffer.v1.Nodes/Update", Who::Operators),
-    (Call::NodesRemove, 13, "/coffer.v1.Nodes/Remove", Who::Operators),
-    (Call::NodesReenroll, 14, "/coffer.v1.Nodes/Reenroll", Who::Operators),
-    (Call::NodesConfirm, 52, "/coffer.v1.Nodes/Confirm", Who::Operators),
-    (Call::SecretsCreate, 20, "/coffer.v1.Secrets/Create", Who::Operators),
-    (Call::SecretsList, 21, "/coffer.v1.Secrets/List", Who::Operators),
-    (Call::SecretsInspect, 22, "/coffer.v1.Secrets/Inspect", Who::Operators),
-    (Call::SecretsRemove, 23, "/coffer.v1.Secrets/Remove", Who::Operators),
-    (Call::SecretsRotate, 24, "/coffer.v1.Secrets/Rotate", Who::Operators),
-    (Call::SecretsActivate, 25, "/coffer.v1.Secrets/Activate", Who::Operators),
-    (Call::SecretsRollback, 26, "/coffer.v1.Secrets/Rollback", Who::Operators),
-    (Call::SecretsDestroy, 27, "/coffer.v1.Secrets/Destroy", Who::Operators),
-    (Call::SecretsUpdate, 28, "/coffer.v1.Secrets/Update", Who::Operators),
-    (Call::TokensCreate, 30, "/coffer.v1.Tokens/Create", Who::Operators),
-    (Call::TokensList, 31, "/coffer.v1.Tokens/List", Who::Operators),
-    (Call::TokensRevoke, 32, "/coffer.v1.Tokens/Revoke", Who::Operators),
-    (Call::TicketsCreate, 50, "/coffer.v1.Tickets/CreateTicket", Who::Operators),
-    (Call::TicketsRun, 51, "/coffer.v1.Tickets/Run", Who::Operators),
-    (Call::CertificatesLog, 33, "/coffer.v1.Certificates/Log", Who::Operators),
-    (Call::CertificatesVerifyLog, 34, "/coffer.v1.Certificates/VerifyLog", Who::Operators),
-    (Call::CertificatesCrl, 35, "/coffer.v1.Certificates/Crl", Who::Operators),
+    (Call::SwarmUnlock, 18, "/coffer.v1.Swarm/Unlock", Who::Socket),
+    (Call::SwarmAwaitLock, 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node)),
+    (Call::NodesList, 10, "/coffer.v1.Nodes/List", Who::Right(See, Node)),
+    (Call::NodesInspect, 11, "/coffer.v1.Nodes/Inspect", Who::Right(See, Node)),
+    (Call::NodesUpdate, 12, "/coffer.v1.Nodes/Update", Who::Right(Write, Node)),
+    (Call::NodesRemove, 13, "/coffer.v1.Nodes/Remove", Who::Right(Remove, Node)),
+    (Call::NodesReenroll, 14, "/coffer.v1.Nodes/Reenroll", Who::Right(Write, Node)),
+    (Call::NodesConfirm, 52, "/coffer.v1.Nodes/Confirm", Who::Right(Write, Node)),
+    (Call::SecretsCreate, 20, "/coffer.v1.Secrets/Create", Who::Right(Write, Secret)),
+    (Call::SecretsList, 21, "/coffer.v1.Secrets/List", Who::Right(See, Secret)),
+    (Call::SecretsInspect, 22, "/coffer.v1.Secrets/Inspect", Who::Right(See, Secret)),
+    (Call::SecretsRemove, 23, "/coffer.v1.Secrets/Remove", Who::Right(Remove, Secret)),
+    (Call::SecretsRotate, 24, "/coffer.v1.Secrets/Rotate", Who::Right(Write, Secret)),
+    (Call::SecretsActivate, 25, "/coffer.v1.Secrets/Activate", Who::Right(Write, Secret)),
+    (Call::SecretsRollback, 26, "/coffer.v1.Secrets/Rollback", Who::Right(Write, Secret)),
+    (Call::SecretsDestroy, 27, "/coffer.v1.Secrets/Destroy", Who::Right(Remove, Secret)),
+    (Call::SecretsUpdate, 28, "/coffer.v1.Secrets/Update", Who::Right(Write, Secret)),
+    (Call::SecretsRead, 29, "/coffer.v1.Secrets/Read", Who::Right(Read, Secret)),
+    (Call::TokensCreate, 30, "/coffer.v1.Tokens/Create", Who::Right(Write, Node)),
+    (Call::TokensList, 31, "/coffer.v1.Tokens/List", Who::Right(See, Cluster)),
+    (Call::TokensRevoke, 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Service)),
+    (Call::TicketsCreate, 50, "/coffer.v1.Tickets/CreateTicket", Who::Right(Write, Service)),
+    (Call::TicketsRun, 51, "/coffer.v1.Tickets/Run", Who::Socket),
+    (Call::CertificatesLog, 33, "/coffer.v1.Certificates/Log", Who::Right(See, Cluster)),
+    (
+        Call::CertificatesVerifyLog,
+        34,
+        "/coffer.v1.Certificates/VerifyLog",
+        Who::Right(See, Cluster),
+    ),
+    (Call::CertificatesCrl, 35, "/coffer.v1.Certificates/Crl", Who::Right(See, Cluster)),
     (Call::RootsRotate, 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE),
-    (Call::RootsStatus, 37, "/coffer.v1.Roots/Status", Who::Operators),
+    (Call::RootsStatus, 37, "/coffer.v1.Roots/Status", Who::Right(See, Cluster)),
     (Call::RootsAbort, 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE),
     (Call::RootsSignBy, 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE),
-    (Call::ConfigsCreate, 40, "/coffer.v1.Configs/Create", Who::Operators),
-    (Call::ConfigsList, 41, "/coffer.v1.Configs/List", Who::Operators),
-    (Call::ConfigsInspect, 42, "/coffer.v1.Configs/Inspect", Who::Operators),
-    (Call::ConfigsRemove, 43, "/coffer.v1.Configs/Remove", Who::Operators),
-    (Call::ConfigsRotate, 44, "/coffer.v1.Configs/Rotate", Who::Operators),
-    (Call::ConfigsActivate, 45, "/coffer.v1.Configs/Activate", Who::Operators),
-    (Call::ConfigsRollback, 46, "/coffer.v1.Configs/Rollback", Who::Operators),
-    (Call::ConfigsDestroy, 47, "/coffer.v1.Configs/Destroy", Who::Operators),
-    (Call::ConfigsUpdate, 48, "/coffer.v1.Configs/Update", Who::Operators),
-    (Call::ServicesCreate, 60, "/coffer.v1.Services/CreateService", Who::Operators),
-    (Call::ServicesList, 61, "/coffer.v1.Services/ListServices", Who::Operators),
-    (Call::ServicesInspect, 62, "/coffer.v1.Services/InspectService", Who::Operators),
-    (Call::ServicesTasks, 63, "/coffer.v1.Services/Tasks", Who::Operators),
-    (Call::ServicesRemove, 64, "/coffer.v1.Services/Remove", Who::Operators),
-    (Call::ServicesLogs, 65, "/coffer.v1.Services/Logs", Who::Operators),
-    (Call::ServicesUpdate, 66, "/coffer.v1.Services/UpdateService", Who::Operators),
-    (Call::ServicesRollback, 67, "/coffer.v1.Services/Rollback", Who::Operators),
-    (Call::EventsWatch, 80, "/coffer.v1.Events/Watch", Who::Operators),
-    (Call::AuditTail, 90, "/coffer.v1.Audit/Tail", Who::Operators),
-    (Call::AuditVerify, 91, "/coffer.v1.Audit/Verify", Who::Operators),
-    (Call::AuditOpens, 92, "/coffer.v1.Audit/Opens", Who::Operators),
+    (Call::ConfigsCreate, 40, "/coffer.v1.Configs/Create", Who::Right(Write, Config)),
+    (Call::ConfigsList, 41, "/coffer.v1.Configs/List", Who::Right(See, Config)),
+    (Call::ConfigsInspect, 42, "/coffer.v1.Configs/Inspect", Who::Right(See, Config)),
+    (Call::ConfigsRemove, 43, "/coffer.v1.Configs/Remove", Who::Right(Remove, Config)),
+    (Call::ConfigsRotate, 44, "/coffer.v1.Configs/Rotate", Who::Right(Write, Config)),
+    (Call::ConfigsActivate, 45, "/coffer.v1.Configs/Activate", Who::Right(Write, Config)),
+    (Call::ConfigsRollback, 46, "/coffer.v1.Configs/Rollback", Who::Right(Write, Config)),
+    (Call::ConfigsDestroy, 47, "/coffer.v1.Configs/Destroy", Who::Right(Remove, Config)),
+    (Call::ConfigsUpdate, 48, "/coffer.v1.Configs/Update", Who::Right(Write, Config)),
+    (Call::ServicesCreate, 60, "/coffer.v1.Services/CreateService", Who::Right(Write, Service)),
+    (Call::ServicesList, 61, "/coffer.v1.Services/ListServices", Who::Right(See, Service)),
+    (Call::ServicesInspect, 62, "/coffer.v1.Services/InspectService", Who::Right(See, Service)),
+    (Call::ServicesTasks, 63, "/coffer.v1.Services/Tasks", Who::Right(See, Service)),
+    (Call::ServicesRemove, 64, "/coffer.v1.Services/Remove", Who::Right(Remove, Service)),
+    (Call::ServicesLogs, 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service)),
+    (Call::ServicesUpdate, 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service)),
+    (Call::ServicesRollback, 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service)),
+    (Call::EventsWatch, 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret)),
+    (Call::AuditTail, 90, "/coffer.v1.Audit/Tail", Who::Right(Read, Audit)),
+    (Call::AuditVerify, 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit)),
+    (Call::AuditOpens, 92, "/coffer.v1.Audit/Opens", Who::Right(Read, Audit)),
     (Call::BackupSave, 100, "/coffer.v1.Backup/Save", ALL_SECRETS),
     (Call::BackupInspect, 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS),
     (Call::BackupVerify, 102, "/coffer.v1.Backup/Verify", ALL_SECRETS),
     (Call::BackupRestore, 103, "/coffer.v1.Backup/Restore", ALL_SECRETS),
     (Call::BackupSchedule, 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS),
+    (Call::AccessChallenge, 110, "/coffer.v1.Access/Challenge", Who::Login),
+    (Call::AccessLogin, 111, "/coffer.v1.Access/Login", Who::Login),
+    (Call::AccessLogout, 112, "/coffer.v1.Access/Logout", Who::Known),
+    (Call::AccessWhoAmI, 113, "/coffer.v1.Access/WhoAmI", Who::Known),
+    (Call::AccessCanI, 114, "/coffer.v1.Access/CanI", Who::Known),
+    (Call::AccessWho, 115, "/coffer.v1.Access/Who", Who::Right(See, Access)),
+    (Call::AccessList, 116, "/coffer.v1.Access/List", Who::Right(See, Access)),
+    (Call::AccessGrant, 117, "/coffer.v1.Access/Grant", Who::Right(Write, Access)),
+    (Call::AccessRevoke, 118, "/coffer.v1.Access/Revoke", Who::Right(Write, Access)),
+    (Call::AccessInvite, 119, "/coffer.v1.Access/Invite", Who::Right(Write, Access)),
+    (
+        Call::AccessUpdateIdentity,
+        120,
+        "/coffer.v1.Access/UpdateIdentity",
+        Who::Right(Write, Access),
+    ),
+    (Call::AccessUpdateGroup, 121, "/coffer.v1.Access/UpdateGroup", Who::Right(Write, Access)),
+    (Call::AccessRemove, 122, "/coffer.v1.Access/Remove", Who::Right(Write, Access)),
+    (Call::AccessLoginLine, 123, "/coffer.v1.Access/LoginLine", Who::Known),
     (Call::RaftVote, 200, "/coffer.v1.Raft/Vote", Who::Managers),
     (Call::RaftHeartbeat, 201, "/coffer.v1.Raft/Heartbeat", Who::Managers),
     (Call::RaftAppend, 202, "/coffer.v1.Raft/Append", Who::Managers),
@@ -259,6 +315,11 @@ impl Call {
         CALLS.iter().find(|(call, ..)| *call == self).map_or(0, |(_, number, ..)| *number)
     }
 
+    /// Who may make it.
+    pub fn who(self) -> Option<Who> {
+        CALLS.iter().find(|(call, ..)| *call == self).map(|(.., who)| *who)
+    }
+
     /// The path on the wire.
     pub fn path(self) -> &'static str {
         CALLS.iter().find(|(call, ..)| *call == self).map_or("", |(_, _, path, _)| path)
@@ -272,31 +333,19 @@ impl Caller {
     }
 }
 
-/// Why a call is for root alone, if it is.
-pub fn why_root(call: Call) -> Option<&'static str> {
-    CALLS.iter().find_map(|(known, _, _, who)| match who {
-        Who::Root(why) if *known == call => Some(*why),
-        Who::Root(_)
-        | Who::Operators
-        | Who::Managers
-        | Who::Nodes
-        | Who::Certified
-        | Who::Anybody => None,
-    })
-}
-
-/// Whether this caller may make this call. Without an entry in the table nobody may.
+/// Whether this kind of caller may make this call at all: people need their rights besides. Without an entry in the table nobody may.
 pub fn may(caller: Caller, call: Call) -> bool {
-    let entry = CALLS.iter().find(|(known, ..)| *known == call);
-    let Some((_, _, _, who)) = entry else { return false };
-    match who {
+    let is_operator = caller.owns_daemon() || caller == Caller::Operator;
+    call.who().is_some_and(|who| match who {
         Who::Root(_) => caller.owns_daemon(),
-        Who::Operators => caller.owns_daemon() || caller == Caller::Operator,
+        Who::Socket => is_operator,
+        Who::Admin(_) | Who::Right(..) | Who::Known => is_operator || caller == Caller::Remote,
+        Who::Login => caller == Caller::Remote,
         Who::Managers => caller == Caller::Manager,
         Who::Nodes => matches!(caller, Caller::Manager | Caller::Worker),
         Who::Certified => matches!(caller, Caller::Manager | Caller::Worker | Caller::Certified),
-        Who::Anybody => !(caller.owns_daemon() || caller == Caller::Operator),
-    }
+        Who::Anybody => !(is_operator || caller == Caller::Remote),
+    })
 }
 
 #[cfg(test)]
@@ -315,25 +364,20 @@ mod tests {
 
     #[test]
     fn callers_may_make_the_calls_of_their_kind_alone() {
+        use Caller::{Certified, Manager, Operator, Owner, Remote, Root, Stranger, Worker};
         for (call, _, _, who) in CALLS {
-            let (root, operator, manager, worker, certified, stranger) = match who {
-                Who::Root(_) => (true, false, false, false, false, false),
-                Who::Operators => (true, true, false, false, false, false),
-                Who::Managers => (false, false, true, false, false, false),
-                Who::Nodes => (false, false, true, true, false, false),
-                Who::Certified => (false, false, true, true, true, false),
-                Who::Anybody => (false, false, true, true, true, true),
+            let expected: &[Caller] = match who {
+                Who::Root(_) => &[Root, Owner],
+                Who::Socket => &[Root, Owner, Operator],
+                Who::Admin(_) | Who::Right(..) | Who::Known => &[Root, Owner, Operator, Remote],
+                Who::Login => &[Remote],
+                Who::Managers => &[Manager],
+                Who::Nodes => &[Manager, Worker],
+                Who::Certified => &[Manager, Worker, Certified],
+                Who::Anybody => &[Manager, Worker, Certified, Stranger],
             };
-            for (caller, expected) in [
-                (Caller::Root, root),
-                (Caller::Owner, root),
-                (Caller::Operator, operator),
-                (Caller::Manager, manager),
-                (Caller::Worker, worker),
-                (Caller::Certified, certified),
-                (Caller::Stranger, stranger),
-            ] {
-                assert_eq!(may(caller, *call), expected, "{caller:?} {call:?}");
+            for caller in [Root, Owner, Operator, Remote, Manager, Worker, Certified, Stranger] {
+                assert_eq!(may(caller, *call), expected.contains(&caller), "{caller:?} {call:?}");
             }
         }
     }
@@ -341,27 +385,27 @@ mod tests {
     // Case 70.
     #[test]
     fn root_alone_makes_the_calls_that_are_worth_the_whole_cluster() {
-        let refused = CALLS.iter().filter(|(call, _, _, who)| {
-            *who != Who::Managers && may(Caller::Root, *call) && !may(Caller::Operator, *call)
-        });
-        let refused: Vec<_> = refused.map(|(call, ..)| *call).collect();
-        let expected = [
+        let of = |is: fn(&Who) -> bool| {
+            CALLS.iter().filter(|(.., who)| is(who)).map(|(call, ..)| *call).collect::<Vec<_>>()
+        };
+        let roots = [
             Call::SwarmJoin,
-            Call::SwarmUpdate,
-            Call::SwarmUnlockKey,
-            Call::RootsRotate,
-            Call::RootsAbort,
-            Call::RootsSignBy,
             Call::BackupSave,
             Call::BackupInspect,
             Call::BackupVerify,
             Call::BackupRestore,
             Call::BackupSchedule,
         ];
-        assert_eq!(refused, expected);
-        for (call, ..) in CALLS {
-            assert_eq!(why_root(*call).is_some(), expected.contains(call), "{call:?}");
-        }
+        assert_eq!(of(|who| matches!(who, Who::Root(_))), roots);
+        // Unless root makes somebody an admin over everything.
+        let admins = [
+            Call::SwarmUpdate,
+            Call::SwarmUnlockKey,
+            Call::RootsRotate,
+            Call::RootsAbort,
+            Call::RootsSignBy,
+        ];
+        assert_eq!(of(|who| matches!(who, Who::Admin(_))), admins);
     }
 
     // Case 8.

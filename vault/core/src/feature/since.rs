@@ -1,7 +1,7 @@
 //! The level at which each action came. A new command, or a new meaning of an old one, gets a line here.
 
 use super::{
-    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, RETURNS, RIGHTS, SERVICES,
+    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, PEOPLE, RETURNS, RIGHTS, SERVICES,
     SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
 };
 use crate::command::{Action, ManagerPlace, TaskChange};
@@ -19,6 +19,7 @@ pub fn since(action: &Action) -> Level {
     match action {
         Action::RedeemTicket(redeem) => redeem.spec.task.level().max(TICKETS),
         Action::CreateToken(new) => of_token(&new.purpose),
+        Action::Access(_) | Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
         Action::Reenroll(..) => RETURNS,
         Action::EndFormerKeys(..) => KEYS_END,
         Action::ConfirmNode(..) => RIGHTS,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pki::issued::Record;
 
 use super::{Revoked, State};
+use crate::access::Policy;
 use crate::cluster::Cluster;
 use crate::command::Outcome;
 use crate::driver::Driver;
@@ -98,6 +99,11 @@ impl Restoring {
             self.0.granted.insert((grant.object, service.id));
         }
         self.0.services.insert(service.id.object(), Arc::new(service));
+    }
+
+    /// The policy, to be filled. Where a snapshot says nothing of it, it is that of a cluster of before there were rights.
+    pub fn policy(&mut self) -> &mut Policy {
+        Arc::make_mut(&mut self.0.policy)
     }
 
     /// One task.

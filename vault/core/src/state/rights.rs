@@ -1,17 +1,41 @@
-//! What only root may do: judged on the command, where it is applied, by who asked first.
-//!
-//! Whoever is let in by a manager's socket may do the rest. Reading is judged at the door: `access`.
+//! Whether the author of a command may give it: judged on the command, at the door and again where it is applied.
 
 use std::sync::Arc;
 
 use super::State;
-use crate::access::Caller;
+use crate::access::{Caller, Kind, Login, RefusalKind, Rights, Session, Step, Verb};
+use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
-use crate::feature::RIGHTS;
+use crate::feature::{PEOPLE, RIGHTS};
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
 use crate::node::{Node, Role};
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
 use crate::service::needs_root;
+use crate::time::Timestamp;
 use crate::token::Token;
+
+/// Stands for all services that a refusal may not name.
+const HIDDEN: &str = "(not for you to see)";
+
+impl Rights {
+    /// A refusal without the names of services that the caller may not see.
+    pub(super) fn as_seen(&self, mut refusal: Refusal) -> Refusal {
+        let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
+        if let Refusal::InUse { services, .. } = &mut refusal
+            && !services.iter().all(|name| is_seen(name))
+        {
+            services.retain(|name| is_seen(name));
+            services.push(HIDDEN.to_owned());
+        }
+        if let Refusal::VersionHeld { holders, .. } = &mut refusal {
+            for holder in holders.iter_mut().filter(|holder| !is_seen(&holder.service)) {
+                HIDDEN.clone_into(&mut holder.service);
+            }
+        }
+        refusal
+    }
+}
 
 impl State {
     /// Whether a caller is root to the whole cluster. The user of a daemon without root is, as long as no manager is
@@ -26,6 +50,7 @@ impl State {
             }
             Some(
                 Caller::Operator
+                | Caller::Remote
                 | Caller::Manager
                 | Caller::Worker
                 | Caller::Certified
@@ -35,16 +60,83 @@ impl State {
         }
     }
 
-    /// Refuses a command that only root may give to anybody else. The cluster's own commands have no actor.
-    pub fn refuse_without_root(
+    /// What a caller may do. The cluster's own commands have no actor, and need no right.
+    pub fn rights(&self, actor: Option<&Actor>, now: Timestamp) -> Rights {
+        let Some(actor) = actor.filter(|actor| !self.is_root(actor.caller)) else {
+            return Rights::root();
+        };
+        let now = now.max(self.clock);
+        match (actor.caller, &actor.key) {
+            (Some(Caller::Remote), Some(key)) => self.policy.rights_of_key(key, now),
+            (Some(Caller::Operator), _) if actor.client.is_some() => {
+                self.policy.rights_of_tls_ca(now)
+            }
+            (Some(Caller::Operator | Caller::Owner), _) => {
+                self.policy.rights_of_user(actor.node.map(|node| Login::User(node, actor.uid)), now)
+            }
+            _ => Rights::default(),
+        }
+    }
+
+    /// Refuses a command for which a right is missing.
+    pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
+        if rights.is_root() {
+            return Ok(());
+        }
+        let needs = self.needs(action, now);
+        // The right on the object comes first: no other refusal may tell of a hidden one.
+        if let Some(own) = needs.first().filter(|need| need.kind != Kind::Cluster) {
+            rights.require(own)?;
+        }
+        self.refuse_without_root(rights, action)?;
+        Ok(needs.iter().try_for_each(|need| rights.require(need))?)
+    }
+
+    /// The same of an entry that is applied, by the rules of the cluster's level: those before were judged by the manager that took
+    /// the call. Returns whose eyes the outcome is for.
+    pub(super) fn judge_entry(
         &self,
         actor: Option<&Actor>,
         action: &Action,
-    ) -> Result<(), Refusal> {
-        if actor.is_none_or(|actor| self.is_root(actor.caller)) {
+    ) -> Result<Rights, Refusal> {
+        #[cfg(debug_assertions)]
+        if planted::on(Bug::RightsJudgedAtTheDoorAlone) {
+            return Ok(Rights::root());
+        }
+        let rights = self.rights(actor, self.clock);
+        if self.level() >= PEOPLE {
+            return self.judge(&rights, action, self.clock).map(|()| rights);
+        }
+        if self.level() >= RIGHTS {
+            self.refuse_without_root(&rights, action)?;
+        }
+        Ok(Rights::root())
+    }
+
+    /// What the audit keeps of the author of a command that is about to be applied.
+    pub fn attribute(&self, actor: &Actor, action: &Action, now: Timestamp) -> Option<Attribution> {
+        let (rights, now) = (self.rights(Some(actor), now), now.max(self.clock));
+        let detail =
+            if let Action::Access(step) = action { step.to_string() } else { String::new() };
+        if let Action::Access(Step::Login { session, by, code }) = action {
+            let identity = self.policy.who_logs_in(*by, *code, now).map(|one| one.name.to_string());
+            let login = Session { key: *session, by: *by, until: now }.to_string();
+            let identity = identity.unwrap_or_default();
+            return Some(Attribution { identity, login, binding: String::new(), detail });
+        }
+        let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
+        Attribution::of(&rights, needs.first().and_then(|need| rights.binding_for(need)), detail)
+    }
+
+    /// An admin over `*` may make a manager, and so is as good as root.
+    fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
+        if rights.may(Verb::Write, Kind::Cluster, "") {
             return Ok(());
         }
         match self.root_only(action) {
+            Some(what) if rights.identity().is_some() => Err(RefusalKind::Denied
+                .because(format!("only root and admins over '*' may {what}"))
+                .into()),
             Some(what) => Err(Refusal::RootOnly { what }),
             None => Ok(()),
         }
@@ -121,6 +213,9 @@ impl State {
             | Action::ConfirmNode(..)
             | Action::RemoveNode(..)
             | Action::ForceNewCluster(_)
+            | Action::Access(_)
+            | Action::SetApiRoot(..)
+            | Action::Read(_)
             | Action::ReportNodes(_) => None,
         };
         what.map(|what| format!("{what}. Repeat this as root"))

@@ -80,6 +80,7 @@ pub(crate) fn create_cluster() -> Action {
         lock_version: 0,
         backups: crate::backups::Backups::default(),
         roots: crate::root::Roots::default(),
+        api_root: None,
     };
     let node = Node {
         id: NodeId::from_entropy(entropy(2)),

@@ -1,8 +1,5 @@
 //! `Audit`: who called what.
 
-use std::pin::Pin;
-
-use futures_util::Stream;
 use pki::client::Holder;
 use pki::issued::{Record as Issued, Subject};
 use proto::v1;
@@ -10,11 +7,13 @@ use proto::v1::audit_server::Audit as AuditService;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use vault_core::access::Call;
+use vault_core::access::{AccessRefusal, Call, Kind, Rights, Verb};
+use vault_core::attribution::Attribution;
 use vault_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 
 use super::audit_scan::scan;
-use crate::api::authorize;
+use crate::api::admission::{Answers, Reader};
+use crate::api::convert;
 use crate::audit::secret_access::{self, OpenLog, Opened, What};
 use crate::audit::{Audit, Record};
 use crate::node::Daemon;
@@ -24,37 +23,43 @@ const WAITING_MAX: usize = 8;
 
 #[tonic::async_trait]
 impl AuditService for Daemon {
-    type TailStream = Pin<Box<dyn Stream<Item = Result<v1::AuditRecord, Status>> + Send>>;
-    type OpensStream = Pin<Box<dyn Stream<Item = Result<v1::OpenedRecord, Status>> + Send>>;
+    type TailStream = Answers<v1::AuditRecord>;
+    type OpensStream = Answers<v1::OpenedRecord>;
 
     async fn tail(
         &self,
         request: Request<v1::TailAuditRequest>,
     ) -> Result<Response<Self::TailStream>, Status> {
+        let reader = Reader::of(self, &request)?;
         let v1::TailAuditRequest { limit, follow, changes } = request.into_inner();
         let wanted = Wanted { limit: bounded(limit), follow, is_of_changes: changes };
-        let manager = self.manager()?;
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(send(manager.audit().clone(), wanted, sender));
-        Ok(Response::new(Box::pin(ReceiverStream::new(waiting))))
+        tokio::spawn(send(reader.manager.audit().clone(), wanted, sender));
+        Ok(Response::new(reader.while_allowed(ReceiverStream::new(waiting), reads_audit)))
     }
 
     async fn opens(
         &self,
         request: Request<v1::TailOpensRequest>,
     ) -> Result<Response<Self::OpensStream>, Status> {
+        let reader = Reader::of(self, &request);
         let v1::TailOpensRequest { limit, follow } = request.into_inner();
         let (opens, _) = self.opens()?;
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         tokio::spawn(tell_opens(opens, bounded(limit), follow, sender));
-        Ok(Response::new(Box::pin(ReceiverStream::new(waiting))))
+        let records = ReceiverStream::new(waiting);
+        Ok(Response::new(match reader {
+            Ok(reader) => reader.while_allowed(records, reads_audit),
+            // A worker knows no bindings.
+            Err(_) => Box::pin(records),
+        }))
     }
 
     async fn verify(
         &self,
         request: Request<v1::VerifyAuditRequest>,
     ) -> Result<Response<v1::VerifyAuditResponse>, Status> {
-        let is_owner = authorize::is_owner(&request);
+        let is_owner = convert::is_owner(&request);
         let verified = if request.into_inner().opens {
             let (_, directory) = self.opens()?;
             scan(is_owner, move |is_wanted| secret_access::verify(&directory, is_wanted)).await?
@@ -74,6 +79,10 @@ impl AuditService for Daemon {
             Err(broken) => v1::VerifyAuditResponse { broken, ..v1::VerifyAuditResponse::default() },
         }))
     }
+}
+
+fn reads_audit(rights: &Rights) -> Result<(), AccessRefusal> {
+    rights.require_some(Verb::Read, Kind::Audit)
 }
 
 fn bounded(limit: u32) -> usize {
@@ -183,7 +192,13 @@ fn message(record: &Record) -> v1::AuditRecord {
     // Where nobody called, the nodes that got certificates say what it is about.
     let issued = record.issued.iter().filter(|_| call.is_none()).filter_map(|one| node(one));
     let hex = |id: &[u8; 16]| id.map(|byte| format!("{byte:02x}")).concat();
+    let Attribution { identity, login, binding, detail } =
+        record.attribution.as_deref().cloned().unwrap_or_default();
     v1::AuditRecord {
+        identity,
+        login,
+        binding,
+        detail,
         number: record.number,
         at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
         uid: record.actor.uid,

@@ -21,7 +21,7 @@ use vault_core::limits::{
 use zeroize::Zeroizing;
 
 use super::swarm::would_change;
-use crate::api::authorize;
+use crate::api::convert;
 use crate::api::convert::request_context;
 use crate::api::errors;
 use crate::node::{Daemon, InitError};
@@ -163,7 +163,7 @@ async fn read<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
     reading: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
 ) -> Result<(T, String), Status> {
-    let is_owner = authorize::is_owner(&request);
+    let is_owner = convert::is_owner(&request);
     let mut pieces = request.into_inner();
     let first = next(&mut pieces).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;

@@ -11,7 +11,7 @@ use vault_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 use vault_core::state::Issued;
 
 use super::audit_scan::scan;
-use crate::api::authorize;
+use crate::api::convert;
 use crate::manager::{CrlRefused, Manager};
 use crate::node::Daemon;
 
@@ -21,7 +21,7 @@ impl Certificates for Daemon {
         &self,
         request: Request<v1::CertificateLogRequest>,
     ) -> Result<Response<v1::CertificateLogResponse>, Status> {
-        let is_owner = authorize::is_owner(&request);
+        let is_owner = convert::is_owner(&request);
         let v1::CertificateLogRequest { limit, before } = request.into_inner();
         let limit = match usize::try_from(limit).unwrap_or(PAGE_MAX) {
             0 => PAGE_DEFAULT,
@@ -47,7 +47,7 @@ impl Certificates for Daemon {
     ) -> Result<Response<v1::VerifyCertificateLogResponse>, Status> {
         let (manager, view) = self.view().await?;
         let issued = view.state.issued();
-        let log = with_audit(&manager, issued, authorize::is_owner(&request)).await?;
+        let log = with_audit(&manager, issued, convert::is_owner(&request)).await?;
         let (first, broken) = match log.verify() {
             Ok(first) => (first.unwrap_or(0), String::new()),
             Err(error) => (0, error.to_string()),

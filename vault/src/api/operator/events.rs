@@ -1,17 +1,16 @@
 //! `Events`: what happens to objects, as it happens.
 
-use std::pin::Pin;
-
-use futures_util::Stream;
 use proto::v1;
 use proto::v1::events_server::Events as EventsService;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
+use vault_core::access::{Kind, Verb};
 use vault_core::event::{Change, Event, EventAction};
 use vault_core::time::Timestamp;
 
+use crate::api::admission::{Answers, Reader};
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::events::{Events, EventsGone, Place};
@@ -25,13 +24,14 @@ const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
 #[tonic::async_trait]
 impl EventsService for Daemon {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::Event, Status>> + Send>>;
+    type WatchStream = Answers<v1::Event>;
 
     async fn watch(
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (manager, view) = self.view().await?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let reader = Reader::of(self, &request)?;
         let events = manager.consensus().events().clone();
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
         let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
@@ -46,7 +46,7 @@ impl EventsService for Daemon {
         let forgotten_until = events.forgotten_until();
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
-        let sending = send(events, first, until, sender);
+        let sending = send((events, reader.clone()), first, until, sender);
         tokio::spawn(async move {
             match rest.filter(|_| !only_past) {
                 // It is over then, whatever was still to come.
@@ -54,7 +54,10 @@ impl EventsService for Daemon {
                 None => sending.await,
             }
         });
-        let stream: Self::WatchStream = Box::pin(ReceiverStream::new(waiting));
+        // Every role sees secrets: without that right there is nothing left to hear.
+        let stream = reader.while_allowed(ReceiverStream::new(waiting), |rights| {
+            rights.require_some(Verb::See, Kind::Secret)
+        });
         let mut answer = Response::new(stream);
         answer.metadata_mut().insert(FORGOTTEN_UNTIL, forgotten_until.nanos().into());
         Ok(answer)
@@ -67,7 +70,7 @@ fn gone(error: EventsGone) -> Status {
 
 /// Sends up to an index, or until the watcher is gone, or so slow that what it has not seen is forgotten.
 async fn send(
-    events: Events,
+    (events, reader): (Events, Reader),
     (mut batch, mut place): (Vec<Event>, Place),
     until: Option<u64>,
     watcher: mpsc::Sender<Result<v1::Event, Status>>,
@@ -75,8 +78,10 @@ async fn send(
     let mut applied = events.applied();
     loop {
         for event in batch {
-            if watcher.send(Ok(message(event))).await.is_err() {
-                return;
+            // Judged once there is room for it, which may be much later.
+            let Ok(room) = watcher.reserve().await else { return };
+            if reader.rights().sees(&event) {
+                room.send(Ok(message(event)));
             }
         }
         if until.is_some_and(|until| place.index >= until) {

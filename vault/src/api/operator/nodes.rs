@@ -10,7 +10,7 @@ use vault_core::labels::Labels;
 use vault_core::node::{Availability, Confirmed, Node, Role, is_one_word};
 
 use super::tokens;
-use crate::api::{convert, errors, read_consistency};
+use crate::api::{convert, errors};
 use crate::manager::{Manager, Reenrolled};
 use crate::node::{Daemon, NodeChange};
 use crate::raft::View;
@@ -32,7 +32,7 @@ impl Nodes for Daemon {
         &self,
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
-        let (manager, view) = self.view_as(read_consistency::of(&request)).await?;
+        let (manager, view, _) = self.view_for(&request).await?;
         let leader = leader(&manager);
         Ok(Response::new(v1::ListNodesResponse {
             nodes: view.state.nodes().map(|node| convert::node(node, &leader)).collect(),
@@ -45,7 +45,7 @@ impl Nodes for Daemon {
         &self,
         request: Request<v1::InspectNodeRequest>,
     ) -> Result<Response<v1::InspectNodeResponse>, Status> {
-        let (manager, view) = self.view_as(read_consistency::of(&request)).await?;
+        let (manager, view, _) = self.view_for(&request).await?;
         let mut reference = request.into_inner().reference;
         if reference == "self" {
             reference = manager.node_id().to_string();

@@ -4,21 +4,23 @@
 use proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
+use vault_core::access::{Need, Rights, Verb};
 use vault_core::command::UpdateObject;
 use vault_core::driver::{Driver, DriverName};
 use vault_core::filter::Filters;
 use vault_core::labels::Labels;
-use vault_core::limits::BATCH_MAX;
+use vault_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use vault_core::name::{Named, SecretName};
 use vault_core::seal::Plaintext;
+use vault_core::state::State;
 use vault_core::template;
-use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
+use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 
 use crate::api::convert::{self, needed, request_context};
+use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
-use crate::api::{errors, read_consistency};
 use crate::controllers::secret_drivers;
-use crate::manager::{Changed, NewSecret, NextVersion, Readers, find_secret};
+use crate::manager::{Changed, NewSecret, NextVersion, ReadValue, Readers};
 use crate::node::Daemon;
 
 /// The answer of a call that only changes something.
@@ -43,6 +45,12 @@ pub(in crate::api) async fn create_secrets(
     request: Request<v1::CreateValuesRequest>,
 ) -> Result<Response<v1::CreateValuesResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
+    let has_driver =
+        |value: &v1::NewValue| value.spec.as_ref().is_some_and(|spec| !spec.driver.is_empty());
+    if request.get_ref().values.iter().any(has_driver) {
+        // Before any plugin is asked.
+        daemon.view_for(&request).await?.2.require(&Need::to_ask_drivers()).or_status()?;
+    }
     let mut values = request.into_inner().values;
     for value in &mut values {
         fetch_first(daemon, class, value).await?;
@@ -111,21 +119,52 @@ async fn fetch(
         .map_err(|error| Status::unknown(crate::os::error_chain::chain(&error)))
 }
 
+/// What a reference names, if the caller may write it. Asked before a plugin is, and before a value is compared.
+fn writable<'a>(
+    state: &'a State,
+    rights: &Rights,
+    class: Class,
+    reference: &str,
+) -> Result<&'a Versioned, Status> {
+    let object = rights.find_value(state, class, reference).or_status()?;
+    rights.require(&Need::new(Verb::Write, class, object.name.shared())).or_status()?;
+    Ok(object)
+}
+
 /// A version without a value is to come from the secret's plugin.
 async fn fetch_next(
     daemon: &Daemon,
-    class: Class,
+    (state, rights): (&State, &Rights),
     version: &mut v1::NewVersion,
 ) -> Result<(), Status> {
-    if !version.value.is_empty() || !class.is_secret() {
-        return Ok(());
-    }
-    let (_, view) = daemon.view().await?;
-    // What is not found is said where it is changed.
-    let Ok(secret) = find_secret(&view.state, class, &version.reference) else { return Ok(()) };
-    let Some(driver) = view.state.driver(secret.id) else { return Ok(()) };
+    let secret = writable(state, rights, Class::Secret, &version.reference)?;
+    let Some(driver) = state.driver(secret.id) else { return Ok(()) };
     version.value = fetch(daemon, &driver.name, &secret.name, &secret.labels).await?;
     Ok(())
+}
+
+async fn read_secrets(
+    daemon: &Daemon,
+    request: Request<v1::ReadValuesRequest>,
+) -> Result<Response<v1::ReadValuesResponse>, Status> {
+    let context = request_context(&request, &[])?;
+    let wanted =
+        bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|one| {
+            let version = if one.version.is_empty() { "current" } else { &one.version };
+            Ok::<_, RequestError>((one.reference, VersionRef::parse(version)?))
+        });
+    let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
+    let (read, index) = daemon.manager()?.read_values(context, &wanted).await?;
+    let message = |ReadValue { secret, number, value }| v1::PlainValue {
+        name: secret.name.to_string(),
+        number,
+        version_index: secret.meta.version_index,
+        value: value.expose().to_vec(),
+    };
+    Ok(Response::new(v1::ReadValuesResponse {
+        values: read.into_iter().map(message).collect(),
+        index,
+    }))
 }
 
 pub(in crate::api) async fn list_secrets(
@@ -133,19 +172,19 @@ pub(in crate::api) async fn list_secrets(
     class: Class,
     request: Request<v1::ListValuesRequest>,
 ) -> Result<Response<v1::ListValuesResponse>, Status> {
-    let freshness = read_consistency::of(&request);
+    let viewing = daemon.view_for(&request);
     let request = request.into_inner();
     let (after, limit) = convert::page(request.limit, &request.after);
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
-    let (manager, view) = daemon.view_as(freshness).await?;
-    let objects = view.state.of_class(class).page(after.as_ref(), usize::MAX);
+    let (manager, view, rights) = viewing.await?;
+    let objects = rights.list(class, view.state.of_class(class), after.as_ref());
     let wanted = objects.filter(|one| filters.admit(one.id, &one.folded(), &one.labels));
     let mut page = convert::Page::of(limit);
     for object in wanted {
-        let mut value = convert::value(&view.state, object);
+        let mut value = convert::value(&view.state, &rights, object);
         if class == Class::Config {
-            value.data = convert::data(&manager, object)?;
+            value.data = convert::data(&manager, &rights, object)?;
             // Others get their turn between two values.
             yield_now().await;
         }
@@ -162,18 +201,15 @@ pub(in crate::api) async fn inspect_secret(
     class: Class,
     request: Request<v1::InspectValueRequest>,
 ) -> Result<Response<v1::InspectValueResponse>, Status> {
-    let freshness = read_consistency::of(&request);
-    let reference = request.into_inner().reference;
-    let (manager, view) = daemon.view_as(freshness).await?;
-    let object = find_secret(&view.state, class, &reference);
-    let object = object.map_err(|refusal| errors::of_refusal(&refusal))?;
-    let mut value = convert::value_with_versions(&view.state, object);
+    let (manager, view, rights) = daemon.view_for(&request).await?;
+    let object = rights.find_value(&view.state, class, &request.get_ref().reference).or_status()?;
+    let mut value = convert::value_with_versions(&view.state, &rights, class, object);
     if class == Class::Config {
-        value.data = convert::data(&manager, object)?;
+        value.data = convert::data(&manager, &rights, object)?;
     }
     let index = view.state.index();
     let response = v1::InspectValueResponse { value: Some(value), index };
-    Ok(convert::touching(response, vec![object.id]))
+    Ok(convert::showing(response, object.id, object.name.as_str()))
 }
 
 pub(in crate::api) async fn remove_secret(
@@ -192,12 +228,18 @@ pub(in crate::api) async fn rotate_secrets(
     request: Request<v1::RotateValuesRequest>,
 ) -> Result<Response<v1::RotateValuesResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
+    let v1::RotateValuesRequest { versions, only_changed, .. } = request.get_ref();
+    let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
+    let is_looked_at = *only_changed || versions.iter().any(has_driver);
+    let seen = if is_looked_at { Some(daemon.view_for(&request).await?) } else { None };
     let v1::RotateValuesRequest { mut versions, keep_pending, label, canary, only_changed, .. } =
         request.into_inner();
     // Before anything is looked up for each of them.
     versions = bounded(versions)?;
-    for version in &mut versions {
-        fetch_next(daemon, class, version).await?;
+    if let Some((_, view, rights)) = &seen {
+        for version in versions.iter_mut().filter(|version| has_driver(version)) {
+            fetch_next(daemon, (&view.state, rights), version).await?;
+        }
     }
     let first = u8::try_from(canary).unwrap_or(u8::MAX);
     let readers = if keep_pending || first > 0 { Readers::First(first) } else { Readers::All };
@@ -212,9 +254,11 @@ pub(in crate::api) async fn rotate_secrets(
         context.and_then(|context| Ok((context, versions?, label?)))?;
     let manager = daemon.manager()?;
     let mut places: Vec<bool> = vec![true; versions.len()];
-    if only_changed {
-        let (_, view) = daemon.view().await?;
-        places = manager.are_new(&view.state, class, &versions)?;
+    if let Some((_, view, rights)) = seen.filter(|_| only_changed) {
+        for (is_new, version) in places.iter_mut().zip(&versions) {
+            let object = writable(&view.state, &rights, class, &version.reference)?;
+            *is_new = !manager.is_current(class, object, &version.value)?;
+        }
         let mut are_new = places.iter();
         versions.retain(|_| are_new.next() != Some(&false));
         if versions.is_empty() {
@@ -279,10 +323,19 @@ pub(in crate::api) async fn update_secret(
     request: Request<v1::UpdateValueRequest>,
 ) -> Answer {
     let context = request_context(&request, &[]);
+    let viewing = daemon.view_for(&request);
     let v1::UpdateValueRequest { reference, expected, labels, version_limit, same } =
         request.into_inner();
     if let Some(same) = same {
-        refuse_another(daemon, class, &reference, same).await?;
+        // Docker's clients send the whole object back, and mean its labels.
+        let value = Plaintext::new(same.value);
+        let (manager, view, rights) = viewing.await?;
+        let object = writable(&view.state, &rights, class, &reference)?;
+        let is_same = object.name.as_str() == same.name
+            && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
+        if !is_same {
+            return Err(RequestError::OnlyLabels.into());
+        }
     }
     let checked = context.and_then(|context| {
         let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
@@ -296,27 +349,13 @@ pub(in crate::api) async fn update_secret(
     Ok(answer(manager.update_secret(context, class, &reference, change).await?))
 }
 
-/// Docker's clients send the whole object back, and mean its labels.
-async fn refuse_another(
-    daemon: &Daemon,
-    class: Class,
-    reference: &str,
-    same: v1::SameValue,
-) -> Result<(), Status> {
-    let value = Plaintext::new(same.value);
-    let (manager, view) = daemon.view().await?;
-    // What is not found is said where it is changed.
-    let Ok(object) = find_secret(&view.state, class, reference) else { return Ok(()) };
-    let is_same = object.name.as_str() == same.name
-        && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
-    if is_same { Ok(()) } else { Err(RequestError::OnlyLabels.into()) }
-}
-
 /// Serves one class under its own name.
 macro_rules! serve {
-    ($service:path, $class:expr) => {
+    ($service:path, $class:expr, $($more:tt)*) => {
         #[tonic::async_trait]
         impl $service for Daemon {
+            $($more)*
+
             async fn create(
                 &self,
                 request: Request<v1::CreateValuesRequest>,
@@ -368,5 +407,14 @@ macro_rules! serve {
     };
 }
 
-serve!(v1::secrets_server::Secrets, Class::Secret);
-serve!(v1::configs_server::Configs, Class::Config);
+serve!(v1::configs_server::Configs, Class::Config,);
+serve!(
+    v1::secrets_server::Secrets,
+    Class::Secret,
+    async fn read(
+        &self,
+        request: Request<v1::ReadValuesRequest>,
+    ) -> Result<Response<v1::ReadValuesResponse>, Status> {
+        read_secrets(self, request).await
+    }
+);

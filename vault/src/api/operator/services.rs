@@ -6,26 +6,19 @@ use proto::v1::services_server::Services;
 use proto::v1::{
     ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
     InspectServiceResponse, ListServicesRequest, ListServicesResponse, ListTasksRequest,
-    ListTasksResponse, LogsRequest, RemoveServiceRequest, RemoveServiceResponse,
+    ListTasksResponse, LogsChunk, LogsRequest, RemoveServiceRequest, RemoveServiceResponse,
     RollbackServiceRequest, UpdateServiceRequest,
 };
 use tonic::{Request, Response, Status};
-use vault_core::command::{ObjectKind, Refusal};
-use vault_core::service::Service;
+use vault_core::access::{Kind, Need, Verb};
 use vault_core::task::Task;
 
 use super::{logs, nodes, specs};
+use crate::api::admission::{Answers, Reader};
 use crate::api::convert;
-use crate::api::{errors, read_consistency};
+use crate::api::errors::OrStatus as _;
 use crate::manager::{CallError, Changed};
 use crate::node::Daemon;
-use crate::raft::View;
-
-fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Service>, Status> {
-    view.state.services().find(reference).map_err(|failed| {
-        errors::of_refusal(&Refusal::lookup(ObjectKind::Service, reference, failed))
-    })
-}
 
 fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<ChangeResponse>, Status> {
     let Changed { index, objects, .. } = changed?;
@@ -34,7 +27,7 @@ fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<Change
 
 #[tonic::async_trait]
 impl Services for Daemon {
-    type LogsStream = logs::Chunks;
+    type LogsStream = Answers<LogsChunk>;
 
     async fn create_service(
         &self,
@@ -53,13 +46,12 @@ impl Services for Daemon {
         &self,
         request: Request<ListServicesRequest>,
     ) -> Result<Response<ListServicesResponse>, Status> {
-        let freshness = read_consistency::of(&request);
+        let (_, view, rights) = self.view_for(&request).await?;
         let request = request.into_inner();
         let (after, limit) = convert::page(request.limit, &request.after);
-        let (_, view) = self.view_as(freshness).await?;
         let mut page = convert::Page::of(limit);
-        for service in view.state.services().page(after.as_ref(), usize::MAX) {
-            let message = specs::service(&view.state, service);
+        for service in rights.list(Kind::Service, view.state.services(), after.as_ref()) {
+            let message = specs::service(&view.state, &rights, service);
             if !page.push(service.spec.name.as_str(), message) {
                 break;
             }
@@ -72,37 +64,45 @@ impl Services for Daemon {
         &self,
         request: Request<InspectServiceRequest>,
     ) -> Result<Response<InspectServiceResponse>, Status> {
-        let (_, view) = self.view_as(read_consistency::of(&request)).await?;
-        let service = find(&view, &request.into_inner().reference)?;
-        let service = specs::service(&view.state, service);
+        let (_, view, rights) = self.view_for(&request).await?;
+        let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
+        let (id, name) = (service.id.object(), service.spec.name.as_str());
+        let service = specs::service(&view.state, &rights, service);
         let index = view.state.index();
-        Ok(Response::new(InspectServiceResponse { service: Some(service), index }))
+        Ok(convert::showing(InspectServiceResponse { service: Some(service), index }, id, name))
     }
 
     async fn tasks(
         &self,
         request: Request<ListTasksRequest>,
     ) -> Result<Response<ListTasksResponse>, Status> {
-        let (manager, view) = self.view_as(read_consistency::of(&request)).await?;
+        let (manager, view, rights) = self.view_for(&request).await?;
         let ListTasksRequest { reference, node } = request.into_inner();
         let node = match node.as_str() {
             "" => None,
             "self" => Some(manager.node_id()),
             node => Some(nodes::find(&view, node)?.id),
         };
-        let service = if reference.is_empty() { None } else { Some(find(&view, &reference)?) };
+        let service = (!reference.is_empty()).then(|| rights.find_service(&view.state, &reference));
+        let service = service.transpose().or_status()?;
         let tasks: Box<dyn Iterator<Item = &Arc<Task>>> = match (service, node) {
             (Some(service), _) => Box::new(view.state.tasks().of_service(service.id)),
             (None, Some(node)) => Box::new(view.state.tasks().on_node(node)),
             (None, None) => Box::new(view.state.tasks().iter()),
         };
-        let mut tasks: Vec<_> =
-            tasks.filter(|task| node.is_none_or(|node| task.node == node)).collect();
+        let tasks = tasks.filter(|task| node.is_none_or(|node| task.node == node));
+        let is_seen = |task: &&Arc<Task>| {
+            rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
+        };
+        let mut tasks: Vec<_> = tasks.filter(is_seen).collect();
         // By slot, the newest first: as they are shown.
         let newest = |task: &Task| std::cmp::Reverse((task.created_index, task.id));
         tasks.sort_by_key(|task| (task.service, task.slot, newest(task)));
         Ok(Response::new(ListTasksResponse {
-            tasks: tasks.into_iter().map(|task| convert::task(&view.state, task)).collect(),
+            tasks: tasks
+                .into_iter()
+                .map(|task| convert::task(&view.state, &rights, task))
+                .collect(),
             service_name: service.map_or_else(String::new, |one| one.spec.name.to_string()),
             index: view.state.index(),
         }))
@@ -149,9 +149,13 @@ impl Services for Daemon {
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let asked = request.into_inner();
-        let (manager, view) = self.view().await?;
-        let service = find(&view, &asked.reference)?.id;
-        Ok(Response::new(logs::everywhere(self.output(manager), service, logs::range_of(&asked))))
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (reader, asked) = (Reader::of(self, &request)?, request.get_ref());
+        let service = rights.find_service(&view.state, &asked.reference).or_status()?;
+        let need = Need::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+        rights.require(&need).or_status()?;
+        let lines = logs::everywhere(self.output(manager), service.id, logs::range_of(asked));
+        let lines = reader.while_allowed(lines, move |rights| rights.require(&need));
+        Ok(convert::showing(lines, service.id.object(), service.spec.name.as_str()))
     }
 }

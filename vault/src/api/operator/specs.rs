@@ -1,20 +1,27 @@
 //! Services, as calls say them.
 
+use std::sync::Arc;
+
 use proto::{spec, v1};
 use service_spec::message;
+use vault_core::access::{Kind, Rights, Verb};
 use vault_core::schedule::{obstacle, wanted_tasks};
-use vault_core::service::{Service, ServiceSpec};
+use vault_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use vault_core::state::State;
 use vault_core::task::TaskState;
 
-use crate::api::convert::{nanos, needed};
+use crate::api::convert::{HIDDEN, nanos, needed};
 use crate::api::request_error::RequestError;
 
 pub(super) fn spec_from(given: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
     Ok(message::spec_from(needed("spec", given)?)?)
 }
 
-pub(super) fn service(state: &State, service: &Service) -> v1::Service {
+pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {
+    let is_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
+    let spec_to = |spec: &ServiceSpec| {
+        if is_read { message::spec_to(spec) } else { message::spec_to(&outline(spec)) }
+    };
     let tasks = state.tasks().of_service(service.id);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).count();
     v1::Service {
@@ -22,11 +29,23 @@ pub(super) fn service(state: &State, service: &Service) -> v1::Service {
         version_index: service.meta.version_index,
         created_at: nanos(service.meta.created_at),
         updated_at: nanos(service.meta.updated_at),
-        spec: Some(message::spec_to(&service.spec)),
+        spec: Some(spec_to(&service.spec)),
         running_tasks: u64::try_from(running).unwrap_or(u64::MAX),
-        previous: service.previous.as_deref().map(message::spec_to),
+        previous: service.previous.as_deref().map(spec_to),
         update: service.update.as_ref().map(message::status_to),
         desired_tasks: wanted_tasks(state, service),
         obstacle: obstacle(state, service).unwrap_or_default(),
     }
+}
+
+/// For those who may see a service and not read it: of its tasks, the image alone.
+fn outline(spec: &ServiceSpec) -> ServiceSpec {
+    let image = spec.task.image.as_ref().map(|image| Image {
+        reference: image.reference.clone(),
+        entrypoint: Vec::new(),
+        user: ImageUser::default(),
+        options: ContainerOptions::default(),
+    });
+    let task = TaskSpec { image, command: vec![HIDDEN.to_owned()], ..TaskSpec::default() };
+    ServiceSpec { task: Arc::new(task), ..spec.clone() }
 }

@@ -2,14 +2,16 @@
 //! majority, too.
 
 use proto::v1;
+use vault_core::access::{Kind, Verb};
 use vault_core::backups::Backups;
 use vault_core::clocks::Difference;
 use vault_core::health::{Warning, warnings};
 use vault_core::state::State;
 use vault_core::time::Timestamp;
-use vault_core::versioned::Class;
 
 use crate::agent::worker::Worker;
+use crate::api::admission::Reader;
+use crate::api::convert::HIDDEN;
 use crate::manager::Manager;
 use crate::manager::controller_status::ControllerStatus;
 use crate::manager::own_certificate;
@@ -47,9 +49,19 @@ pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
 }
 
 /// The screen.
-pub(in crate::api) async fn screen(manager: &Manager) -> v1::StatusResponse {
-    let ClusterHealth { view, standing, managers, facts } = ClusterHealth::ask(manager).await;
-    let state = &view.state;
+pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
+    let manager = &*reader.manager;
+    let ClusterHealth { view, standing, managers, mut facts } = ClusterHealth::ask(manager).await;
+    let (state, rights) = (&view.state, reader.rights_in(&view.state));
+    rights.hide_from(&mut facts);
+    let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
+    if !rights.may(Verb::See, Kind::Secret, "*") {
+        // It may name a secret.
+        controllers
+            .iter_mut()
+            .filter(|one| !one.failure.is_empty())
+            .for_each(|one| HIDDEN.clone_into(&mut one.failure));
+    }
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let warnings = warnings(&facts).into_iter().map(warning);
     v1::StatusResponse {
@@ -70,16 +82,16 @@ pub(in crate::api) async fn screen(manager: &Manager) -> v1::StatusResponse {
         root_end: facts.root_end_secs,
         key_epoch: state.epoch().0,
         level: state.level().0,
-        secrets: count(state.of_class(Class::Secret).len()),
-        configs: count(state.of_class(Class::Config).len()),
-        services: count(state.services().len()),
+        secrets: count(rights.count(Kind::Secret, state.secrets())),
+        configs: count(rights.count(Kind::Config, state.configs())),
+        services: count(rights.count(Kind::Service, state.services())),
         nodes: count(state.nodes().count()),
         node_id: manager.node_id().to_string(),
         managers: managers.into_iter().map(manager_state).collect(),
         locked: false,
         worker: None,
         backups: Some(backups(&facts.backups)),
-        controllers: manager.controllers().all().into_iter().map(controller).collect(),
+        controllers,
         autolock: state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some()),
     }
 }

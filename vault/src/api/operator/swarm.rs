@@ -10,11 +10,14 @@ use proto::v1::{
     UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use tonic::{Request, Response, Status};
+use vault_core::access::{Kind, Need, Verb};
 use vault_core::node::Role;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
-use crate::api::{authorize, convert, errors, read_consistency};
+use crate::api::admission::Reader;
+use crate::api::errors::OrStatus as _;
+use crate::api::{convert, errors, read_consistency};
 use crate::manager::{self, Manager};
 use crate::node::{Asked, CallError, Daemon, Prospect};
 use crate::raft::{Freshness, View};
@@ -26,7 +29,7 @@ const MANAGER_WITHHELD: &str =
 #[tonic::async_trait]
 impl Swarm for Daemon {
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
-        let is_owner = authorize::is_owner(&request);
+        let is_owner = convert::is_owner(&request);
         let InitRequest { advertise_addr, force_new_cluster, autolock, listen_addr, only_ask } =
             request.into_inner();
         if (force_new_cluster || only_ask || autolock) && !is_owner {
@@ -99,7 +102,7 @@ impl Swarm for Daemon {
         &self,
         request: Request<LeaveRequest>,
     ) -> Result<Response<LeaveResponse>, Status> {
-        let is_owner = authorize::is_owner(&request);
+        let is_owner = convert::is_owner(&request);
         let is_forced = request.into_inner().force;
         self.leave(is_forced, is_owner).await.map_err(|error| errors::of_leave(&error))?;
         Ok(Response::new(LeaveResponse {}))
@@ -126,10 +129,10 @@ impl Swarm for Daemon {
 
     async fn status(
         &self,
-        _request: Request<StatusRequest>,
+        request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         match self.manager() {
-            Ok(manager) => Ok(Response::new(status::screen(&manager).await)),
+            Ok(_) => Ok(Response::new(status::screen(&Reader::of(self, &request)?).await)),
             Err(CallError::Locked) => Ok(Response::new(status::locked())),
             Err(CallError::Worker) => {
                 let screen = self.worker().map(|worker| status::working(&worker));
@@ -162,11 +165,12 @@ impl Swarm for Daemon {
         request: Request<JoinTokensRequest>,
     ) -> Result<Response<JoinTokensResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
-        let caller = context.actor.and_then(|actor| actor.caller);
+        let (manager, view) = self.view().await?;
+        let rights = manager.rights(&view.state, &context);
+        Need::to_add_workers().iter().try_for_each(|need| rights.require(need)).or_status()?;
         let tokens = self.join_tokens().await?;
-        let manager = self.manager()?;
         // With this token any machine becomes a manager, and gets every secret.
-        let is_shown = manager.consensus().view().state.is_root(caller);
+        let is_shown = rights.may(Verb::Write, Kind::Cluster, "");
         Ok(Response::new(JoinTokensResponse {
             worker: tokens.worker.to_string(),
             manager: if is_shown { tokens.manager.to_string() } else { String::new() },
@@ -221,7 +225,7 @@ impl Swarm for Daemon {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let user = authorize::user_unless_owner(&request);
+        let user = convert::user_unless_owner(&request);
         let text = Zeroizing::new(request.into_inner().unlock_key);
         self.unlock(text, user).await.map_err(|error| errors::of_unlock(&error))?;
         Ok(Response::new(UnlockResponse {}))
@@ -242,10 +246,10 @@ impl Swarm for Daemon {
 
     async fn rotate_keys(
         &self,
-        _request: Request<RotateKeysRequest>,
+        request: Request<RotateKeysRequest>,
     ) -> Result<Response<RotateKeysResponse>, Status> {
         let manager = self.manager()?;
-        manager.rotate_keys().await?;
+        manager.rotate_keys(convert::request_context(&request, &[])?).await?;
         let view = manager.read().await?;
         let (status, index) = (Some(key_status(&manager, &view)), view.state.index());
         Ok(Response::new(RotateKeysResponse { status, index }))
@@ -268,8 +272,8 @@ pub(in crate::api) async fn would_change<T: Default>(
     roots: Option<&str>,
 ) -> Result<Response<T>, Status> {
     manager.require_writable().await?;
-    let caller = context.actor.as_ref().and_then(|actor| actor.caller);
-    let is_root = manager.consensus().view().state.is_root(caller);
+    let rights = manager.consensus().with_state(|state| manager.rights(state, context));
+    let is_root = rights.may(Verb::Write, Kind::Cluster, "");
     match roots.filter(|_| !is_root) {
         Some(what) => {
             Err(Status::permission_denied(format!("only root may {what}. Repeat this as root")))

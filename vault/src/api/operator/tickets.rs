@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
+use vault_core::access::Rights;
 use vault_core::id::{NodeId, ServiceId, TaskId};
 use vault_core::limits::WORKER_CALL_MAX;
 use vault_core::service::{SpecError, Stop, TaskSpec, Workdir};
@@ -53,7 +54,8 @@ impl Tickets for Daemon {
         let (id, ticket) = created.map_err(|error| tokens::of_token(&error))?;
         let view = manager.consensus().view();
         let listed = view.state.tokens().get(id);
-        let listed = listed.map(|token| tokens::listed(&view.state, token, view.state.clock()));
+        let listed = listed
+            .map(|token| tokens::listed(&view.state, &Rights::root(), token, view.state.clock()));
         let answer = v1::CreateTicketResponse { ticket: ticket.to_string(), listed };
         Ok(convert::touching(answer, vec![id.object()]))
     }

@@ -3,6 +3,7 @@
 use proto::v1;
 use proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
+use vault_core::access::{Rights, Verb};
 use vault_core::node::Role;
 use vault_core::state::State;
 use vault_core::time::Timestamp;
@@ -33,8 +34,11 @@ impl Tokens for Daemon {
         let (id, token) = created.map_err(|error| of_token(&error))?;
         let (_, own) = self.cluster().await?;
         let view = manager.consensus().view();
-        let listed =
-            view.state.tokens().get(id).map(|token| listed(&view.state, token, view.state.clock()));
+        let listed = view
+            .state
+            .tokens()
+            .get(id)
+            .map(|token| listed(&view.state, &Rights::root(), token, view.state.clock()));
         let answer = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
@@ -46,13 +50,13 @@ impl Tokens for Daemon {
 
     async fn list(
         &self,
-        _request: Request<v1::ListTokensRequest>,
+        request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let (manager, view) = self.view().await?;
+        let (manager, view, rights) = self.view_for(&request).await?;
         // Nothing may have been written since one of them ended.
         let now = view.state.clock().max(manager.now());
         let tokens = view.state.tokens().iter();
-        let tokens = tokens.map(|token| listed(&view.state, token, now)).collect();
+        let tokens = tokens.map(|token| listed(&view.state, &rights, token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))
     }
 
@@ -67,7 +71,12 @@ impl Tokens for Daemon {
     }
 }
 
-pub(in crate::api) fn listed(state: &State, token: &Token, now: Timestamp) -> v1::Token {
+pub(in crate::api) fn listed(
+    state: &State,
+    rights: &Rights,
+    token: &Token,
+    now: Timestamp,
+) -> v1::Token {
     let nanos = |at: Timestamp| i64::try_from(at.nanos()).unwrap_or(i64::MAX);
     let role = match token.role {
         Role::Worker => v1::NodeRole::Worker,
@@ -92,7 +101,11 @@ pub(in crate::api) fn listed(state: &State, token: &Token, now: Timestamp) -> v1
             Purpose::Ticket { node, grants } => Some(v1::TicketFor {
                 node_id: node.to_string(),
                 hostname: state.node(*node).map_or_else(String::new, |node| node.hostname.clone()),
-                reads: grants.iter().map(|grant| grant.name.to_string()).collect(),
+                reads: grants
+                    .iter()
+                    .filter(|one| rights.may(Verb::See, one.class, one.name.as_str()))
+                    .map(|grant| grant.name.to_string())
+                    .collect(),
             }),
         },
     }

@@ -57,7 +57,17 @@ impl Client {
 
     /// Judges it by the files that are there now, if these or the time may say something new.
     pub(super) fn judge(&mut self) -> Result<(), Refused> {
-        let (now_secs, certificate) = (clock::now().secs(), &self.certificate);
+        let now_secs = clock::now().secs();
+        // First: anybody can show a certificate, and none but the CA's are worth a warning.
+        if now_secs > self.good_until_secs {
+            let present = self.present.borrow_and_update().clone().ok_or(Refused::Closed)?;
+            let (own, others) = self.chain.split_first().ok_or(Refused::Unreadable)?;
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
+            let judged = present.verifier.verify_client_cert(own, others, now);
+            judged.map_err(Refused::Certificate)?;
+            self.good_until_secs = self.next_end_secs(now_secs);
+        }
+        let certificate = &self.certificate;
         if self.meters.clients.is_servers(&certificate.key) {
             return Err(Refused::Server);
         }
@@ -67,14 +77,6 @@ impl Client {
         }
         if !certificate.has_purpose {
             self.meters.clients.came_without_purpose(&certificate.holder);
-        }
-        if now_secs > self.good_until_secs {
-            let present = self.present.borrow_and_update().clone().ok_or(Refused::Closed)?;
-            let (own, others) = self.chain.split_first().ok_or(Refused::Unreadable)?;
-            let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
-            let judged = present.verifier.verify_client_cert(own, others, now);
-            judged.map_err(Refused::Certificate)?;
-            self.good_until_secs = self.next_end_secs(now_secs);
         }
         Ok(())
     }

@@ -9,19 +9,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pki::client::ClientCertificate;
+use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::TLS13;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::sign::CertifiedKey;
 
 use super::RemoteError;
 use crate::tls;
 
-/// Docker's clients speak HTTP/1.
-const ALPN: &[u8] = b"http/1.1";
 /// A file may be written twice within one tick of its file system's clock, the slowest of which has two seconds. So it is
 /// read once more after that.
 const TICK: Duration = Duration::from_secs(2);
@@ -45,10 +42,9 @@ struct Ca {
     end_secs: u64,
 }
 
-/// How connections are met by the files of one moment.
+/// Who is let in by the files of one moment.
 pub(super) struct Present {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    pub(super) config: Arc<ServerConfig>,
 }
 
 /// The files, as they were read last.
@@ -151,23 +147,17 @@ impl Files {
         let pair = self.paths.read_pair().map(|pair| self.pair = pair);
         let ca = self.paths.read_ca(now_secs);
         self.ca_end_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.end_secs);
-        let present = ca.and_then(|ca| self.present(ca));
-        match present {
-            Ok(present) => Found { present: Some(Arc::new(present)), trouble: pair.err() },
+        match ca {
+            Ok(Ca { verifier, .. }) => {
+                Found { present: Some(Arc::new(Present { verifier })), trouble: pair.err() }
+            }
             Err(trouble) => Found { present: None, trouble: Some(trouble) },
         }
     }
 
-    fn present(&self, ca: Ca) -> Result<Present, RemoteError> {
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::clone(&ca.verifier))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.pair))));
-        // A resumed session would skip the check of the certificate.
-        config.send_tls13_tickets = 0;
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        Ok(Present { verifier: ca.verifier, config: Arc::new(config) })
+    /// The certificate with its key.
+    pub(super) fn pair(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.pair)
     }
 
     /// The certificate that this manager proves itself with.

@@ -21,12 +21,13 @@ use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
 
 use super::common::{
     canary_from, class_from, class_to, driver_from, driver_to, held_from, held_to, role_from,
-    sealed_from, sealed_to, state_from, status_from, status_to,
+    sealed_from, sealed_to, state_from, status_from, status_to, versions_from, versions_to,
 };
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to};
 use super::{
-    CodecError, backup, digest_from, digest_to, level_from, level_to, needed, root, service, token,
+    CodecError, access, backup, digest_from, digest_to, level_from, level_to, needed, root,
+    service, token,
 };
 
 pub(in crate::raft) fn to_stored(command: &Command) -> stored::Command {
@@ -49,11 +50,12 @@ fn actor_to(actor: &Actor) -> stored::Actor {
         caller: caller_to(actor.caller),
         client: client.map_or_else(String::new, |client| client.name().to_owned()),
         serial: client.map_or_else(Vec::new, |client| client.serial().to_vec()),
+        key: actor.key.map_or_else(Vec::new, |key| key.bytes().to_vec()),
     }
 }
 
 fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
-    let stored::Actor { uid, pid, call, node, caller, client, serial } = actor;
+    let stored::Actor { uid, pid, call, node, caller, client, serial, key } = actor;
     let is_remote = !client.is_empty() || !serial.is_empty();
     Ok(Actor {
         uid,
@@ -62,6 +64,7 @@ fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
         node: (!node.is_empty()).then(|| NodeId::parse(&node)).transpose()?,
         caller: caller_from(caller),
         client: is_remote.then(|| Arc::new(Holder::new(&client, &serial))),
+        key: (!key.is_empty()).then(|| access::key_from(&key)).transpose()?,
     })
 }
 
@@ -70,16 +73,18 @@ fn caller_to(caller: Option<Caller>) -> u32 {
         Some(Caller::Operator) => 1,
         Some(Caller::Root) => 2,
         Some(Caller::Owner) => 3,
+        Some(Caller::Remote) => 4,
         Some(Caller::Manager | Caller::Worker | Caller::Certified | Caller::Stranger) | None => 0,
     }
 }
 
-/// An unknown number has no rights beyond an operator's.
+/// An unknown number has no rights.
 fn caller_from(number: u32) -> Option<Caller> {
     match number {
         1 => Some(Caller::Operator),
         2 => Some(Caller::Root),
         3 => Some(Caller::Owner),
+        4 => Some(Caller::Remote),
         _ => None,
     }
 }
@@ -107,16 +112,7 @@ fn action_to(action: &Action) -> Stored {
             ids: ids.iter().map(ObjectId::to_string).collect(),
         }),
         Action::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
-        Action::Update(class, update) => Stored::Update(stored::Update {
-            class: class_to(*class),
-            id: update.id.to_string(),
-            expected: update.expected,
-            labels: update
-                .labels
-                .as_ref()
-                .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
-            limit: update.limit.map(VersionLimit::versions),
-        }),
+        Action::Update(class, update) => Stored::Update(update_to(*class, update)),
         Action::CreateService(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
         Action::UpdateService(update) => Stored::UpdateService(service::update_to(update)),
         Action::RollbackService(id, seen) => service::rollback_to(*id, *seen),
@@ -154,6 +150,9 @@ fn action_to(action: &Action) -> Stored {
         Action::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
         Action::Backup(step) => backup::step_to(step),
         Action::Root(step) => Stored::Root(root::step_to(step)),
+        Action::Access(step) => Stored::Access(access::step_to(step)),
+        Action::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
+        Action::Read(versions) => Stored::Read(versions_to(versions)),
     }
 }
 
@@ -169,6 +168,13 @@ fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)]) -> stored::Acti
         version: version.to_string(),
     };
     stored::Activate { class: class_to(class), targets: targets.iter().map(target).collect() }
+}
+
+fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
+    let target = |one: stored::ActivateOne| {
+        Ok((ObjectId::parse(&one.id)?, VersionRef::parse(&one.version)?))
+    };
+    Ok(Action::Activate(class_from(activate.class)?, all(activate.targets, target)?))
 }
 
 /// Without a digest it is written as it was before there was one.
@@ -230,12 +236,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::Rotate(rotate) => {
             Action::Rotate(class_from(rotate.class)?, all(rotate.versions, new_version_from)?)
         }
-        Stored::Activate(activate) => {
-            let target = |one: stored::ActivateOne| {
-                Ok((ObjectId::parse(&one.id)?, VersionRef::parse(&one.version)?))
-            };
-            Action::Activate(class_from(activate.class)?, all(activate.targets, target)?)
-        }
+        Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => {
             let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
             Action::Rollback(class_from(rollback.class)?, ids)
@@ -287,6 +288,11 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::AskBackup(node) => Action::Backup(backup::ask_from(&node)?),
         Stored::ReportBackup(report) => Action::Backup(backup::report_from(report)?),
         Stored::Root(step) => Action::Root(root::step_from(step)?),
+        Stored::Access(step) => Action::Access(access::step_from(step)?),
+        Stored::SetApiRoot(set) => {
+            Action::SetApiRoot(access::api_root_from(set.root)?, set.replaces)
+        }
+        Stored::Read(read) => Action::Read(versions_from(read)?),
     })
 }
 
@@ -345,6 +351,19 @@ fn new_version_from(version: stored::NewVersion) -> Result<NewVersion, CodecErro
         label: label.transpose()?,
         expected: version.expected,
     })
+}
+
+fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
+    stored::Update {
+        class: class_to(class),
+        id: update.id.to_string(),
+        expected: update.expected,
+        labels: update
+            .labels
+            .as_ref()
+            .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
+        limit: update.limit.map(VersionLimit::versions),
+    }
 }
 
 fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {

@@ -131,3 +131,13 @@ pub(super) fn driver_from(driver: &stored::Driver) -> Result<Driver, CodecError>
 pub(super) fn state_from(number: i32) -> Result<TaskState, CodecError> {
     TaskState::from_number(number).ok_or(CodecError::Range { field: "task state" })
 }
+
+pub(super) fn versions_to(versions: &[(ObjectId, u32)]) -> stored::Rotated {
+    let one =
+        |(id, number): &(ObjectId, u32)| stored::RotatedOne { id: id.to_string(), number: *number };
+    stored::Rotated { versions: versions.iter().map(one).collect() }
+}
+
+pub(super) fn versions_from(all: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
+    all.versions.into_iter().map(|one| Ok((ObjectId::parse(&one.id)?, one.number))).collect()
+}

@@ -3,6 +3,7 @@
 use pki::issued::Record as IssuedRecord;
 use proto::bound;
 use proto::stored::{self, snapshot_record::Record};
+use vault_core::access::Policy;
 use vault_core::cluster::Cluster;
 use vault_core::feature::Level;
 use vault_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
@@ -24,7 +25,7 @@ use super::node::{node_from, node_to};
 use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
 use super::{
-    CodecError, backup, digest_from, digest_to, level_from, level_to, needed, root, token,
+    CodecError, access, backup, digest_from, digest_to, level_from, level_to, needed, root, token,
 };
 
 /// The objects of a state, as records of a snapshot.
@@ -58,7 +59,7 @@ pub(in crate::raft) fn records_of(state: &State) -> impl Iterator<Item = Record>
     });
     let identity = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
     let all = identity.chain(issued).chain(revoked).chain(values).chain(services);
-    all.chain(tasks).chain(requests)
+    all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
 /// One record of a snapshot, from its bytes.
@@ -132,6 +133,10 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
             let id = id.map_err(|_| CodecError::Range { field: "request" })?;
             state.request(RequestId(id), outcome_from(request.outcome)?);
         }
+        Record::Policy(_) => *state.policy() = Policy::empty(),
+        Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
+        Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
+        Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
     Ok(())
@@ -151,6 +156,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
         lock_version: cluster.lock_version,
         backups: backup::backups_to(&cluster.backups),
         roots: root::roots_to(&cluster.roots),
+        api_root: cluster.api_root.as_ref().map(access::api_root_to),
     }
 }
 
@@ -171,6 +177,7 @@ pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecErr
         lock_version: cluster.lock_version,
         backups: cluster.backups.map(backup::backups_from).transpose()?.unwrap_or_default(),
         roots,
+        api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
     })
 }
 

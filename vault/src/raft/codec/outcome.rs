@@ -6,7 +6,8 @@ use vault_core::id::{NodeId, ObjectId, TokenId};
 use vault_core::name::SecretName;
 use vault_core::versioned::VersionRef;
 
-use super::{CodecError, needed, root, token};
+use super::common::{versions_from, versions_to};
+use super::{CodecError, access, needed, root, token};
 
 pub(in crate::raft) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
     let outcome = match outcome {
@@ -14,13 +15,7 @@ pub(in crate::raft) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
         Outcome::Created(ids) => {
             Stored::Created(stored::Names { names: ids.iter().map(ObjectId::to_string).collect() })
         }
-        Outcome::Rotated(versions) => {
-            let one = |(id, number): &(ObjectId, u32)| stored::RotatedOne {
-                id: id.to_string(),
-                number: *number,
-            };
-            Stored::Rotated(stored::Rotated { versions: versions.iter().map(one).collect() })
-        }
+        Outcome::Rotated(versions) => Stored::Rotated(versions_to(versions)),
         Outcome::Refused(refusal) => Stored::Refused(refusal_to(refusal)),
     };
     stored::Outcome { outcome: Some(outcome) }
@@ -36,11 +31,7 @@ pub(in crate::raft) fn outcome_from(
             let ids = ids.names.iter().map(|id| ObjectId::parse(id));
             Outcome::Created(ids.collect::<Result<_, _>>()?)
         }
-        Stored::Rotated(rotated) => {
-            let one = |one: stored::RotatedOne| Ok((ObjectId::parse(&one.id)?, one.number));
-            let versions: Result<_, CodecError> = rotated.versions.into_iter().map(one).collect();
-            Outcome::Rotated(versions?)
-        }
+        Stored::Rotated(rotated) => Outcome::Rotated(versions_from(rotated)?),
         Stored::Refused(refusal) => Outcome::Refused(refusal_from(refusal)?),
     })
 }
@@ -148,6 +139,7 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::NodeIsEngine { id } => StoredRefusal::NodeIsEngine(id.to_string()),
         Refusal::KeyEnded { id } => StoredRefusal::KeyEnded(id.to_string()),
         Refusal::Root(refusal) => StoredRefusal::Root(root::refusal_to(*refusal)),
+        Refusal::Access(refusal) => StoredRefusal::Access(access::refusal_to(refusal)),
     };
     stored::Refusal { refusal: Some(refusal) }
 }
@@ -263,5 +255,6 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: NodeId::parse(&id)? },
         StoredRefusal::KeyEnded(id) => Refusal::KeyEnded { id: NodeId::parse(&id)? },
         StoredRefusal::Root(number) => root::refusal_from(number)?,
+        StoredRefusal::Access(refusal) => access::refusal_from(refusal)?.into(),
     })
 }

@@ -74,6 +74,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             level_version: String::new(),
             unlock_key: None,
             lock_version: 0,
+            api_root: None,
             backups: Backups::default(),
             roots: Roots::default(),
         },

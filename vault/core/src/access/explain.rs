@@ -1,0 +1,45 @@
+//! Questions about rights: who has one, and who could give it. They walk the same bindings as the decision.
+
+use super::identity::Binding;
+use super::names::SubjectName;
+use super::policy::Policy;
+use super::rights::Need;
+use super::role::{Kind, Verb};
+use crate::time::Timestamp;
+
+/// Somebody who has a right.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RightHolder {
+    /// An identity, or a built-in group.
+    pub subject: SubjectName,
+    pub binding: Binding,
+    /// It may not read the value, but may give it to a service whose command it chooses.
+    pub is_by_use: bool,
+}
+
+impl Policy {
+    /// Everybody but root who has a right now.
+    pub fn holders<'a>(
+        &'a self,
+        need: &'a Need,
+        now: Timestamp,
+    ) -> impl Iterator<Item = RightHolder> {
+        let identities = self.identities().map(|identity| identity.name.clone());
+        SubjectName::built_in().into_iter().chain(identities).filter_map(move |subject| {
+            let rights = self.rights_of_subject(&subject, now);
+            if let Some(binding) = rights.binding_for(need).cloned() {
+                return Some(RightHolder { subject, binding, is_by_use: false });
+            }
+            let by_use = Need { verb: Verb::Use, ..need.clone() };
+            let binding = rights.binding_for(&by_use).filter(|_| need.verb == Verb::Read)?.clone();
+            Some(RightHolder { subject, binding, is_by_use: true })
+        })
+    }
+
+    /// Up to `limit` identities that could give a right.
+    pub fn granters(&self, need: &Need, now: Timestamp, limit: usize) -> Vec<SubjectName> {
+        let names = if need.kind.has_names() { &need.name } else { "*" };
+        let to_grant = Need::new(Verb::Write, Kind::Access, names);
+        self.holders(&to_grant, now).map(|holder| holder.subject).take(limit).collect()
+    }
+}

@@ -1,0 +1,205 @@
+//! All identities, groups and bindings of a cluster. `step` changes them; `rights` decides by them.
+
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use pki::public::KeyDigest;
+
+use super::identity::{Binding, CodeDigest, FOREVER, Identity, Login};
+use super::names::{Names, SubjectName};
+use super::refusal::AccessRefusal;
+use super::role::Role;
+
+/// What somebody shows to be taken for an identity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Credential {
+    Login(Login),
+    Session(KeyDigest),
+    Invitation(CodeDigest),
+}
+
+/// Who there is, and what they are bound to. Copies share their structure.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Policy {
+    identities: OrdMap<SubjectName, Arc<Identity>>,
+    /// The built-in ones are not among them.
+    groups: OrdSet<SubjectName>,
+    /// By subject. Invariant: no list is empty, and each subject exists.
+    bindings: OrdMap<SubjectName, Arc<[Binding]>>,
+    /// Invariant: exactly those of `identities`.
+    credentials: OrdMap<Credential, SubjectName>,
+    binding_count: usize,
+    session_count: usize,
+}
+
+/// What holds in a cluster of before there were rights: both built-in groups may do what they always could.
+impl Default for Policy {
+    fn default() -> Self {
+        let mut policy = Self::empty();
+        for subject in SubjectName::built_in() {
+            for role in [Role::Developer, Role::Operator] {
+                let subject = subject.clone();
+                policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
+            }
+        }
+        policy
+    }
+}
+
+impl Policy {
+    /// Nobody, and no binding.
+    pub fn empty() -> Self {
+        Self {
+            identities: OrdMap::new(),
+            groups: OrdSet::new(),
+            bindings: OrdMap::new(),
+            credentials: OrdMap::new(),
+            binding_count: 0,
+            session_count: 0,
+        }
+    }
+
+    /// The identity of a name.
+    pub fn identity(&self, name: &str) -> Option<&Arc<Identity>> {
+        self.identities.get(name)
+    }
+
+    /// Whose a credential is, also if it has ended.
+    pub fn owner(&self, credential: &Credential) -> Option<&Arc<Identity>> {
+        self.identities.get(self.credentials.get(credential)?)
+    }
+
+    /// All identities, ordered by name.
+    pub fn identities(&self) -> impl ExactSizeIterator<Item = &Arc<Identity>> {
+        self.identities.values()
+    }
+
+    /// The groups that people made, ordered by name.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = &SubjectName> {
+        self.groups.iter()
+    }
+
+    /// Whether a group of this name was made.
+    pub fn has_group(&self, name: &SubjectName) -> bool {
+        self.groups.contains(name)
+    }
+
+    /// Whether there is an identity or a group of this name.
+    pub fn has_subject(&self, name: &SubjectName) -> bool {
+        name.is_built_in() || self.has_group(name) || self.identities.contains_key(name)
+    }
+
+    /// The same name, if there is such a subject.
+    pub fn subject<'a>(&self, name: &'a SubjectName) -> Result<&'a SubjectName, AccessRefusal> {
+        if self.has_subject(name) { Ok(name) } else { Err(AccessRefusal::no_subject(name)) }
+    }
+
+    /// The names of identities and groups behind one, in order.
+    pub fn subjects_after(&self, after: &str) -> Vec<SubjectName> {
+        let range = (Excluded(after), Unbounded);
+        let identities = self.identities.range::<_, str>(range).map(|(name, _)| name);
+        let mut names: Vec<_> =
+            identities.chain(self.groups.range::<_, str>(range)).cloned().collect();
+        names.extend(SubjectName::built_in().into_iter().filter(|name| name.as_str() > after));
+        names.sort();
+        names
+    }
+
+    /// The identities that a binding of this subject is for.
+    pub fn members<'a>(&'a self, name: &'a SubjectName) -> impl Iterator<Item = &'a Arc<Identity>> {
+        self.identities().filter(move |one| one.name == *name || one.groups.contains(name))
+    }
+
+    /// All bindings, ordered by subject; those that have ended, too.
+    pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
+        self.bindings.values().flat_map(|own| own.iter())
+    }
+
+    /// The bindings of one subject, without those of its groups.
+    pub fn bindings_of(&self, subject: &str) -> &[Binding] {
+        self.bindings.get(subject).map_or(&[], |own| own)
+    }
+
+    pub(super) fn shared_bindings_of(&self, subject: &str) -> Option<Arc<[Binding]>> {
+        self.bindings.get(subject).cloned()
+    }
+
+    pub(super) fn binding_count(&self) -> usize {
+        self.binding_count
+    }
+
+    pub(super) fn session_count(&self) -> usize {
+        self.session_count
+    }
+
+    /// Adds a binding, or replaces the same one.
+    pub fn put_binding(&mut self, binding: Binding) {
+        let subject = binding.subject.clone();
+        let others = self.bindings_of(subject.as_str()).iter().filter(|other| !other.is(&binding));
+        let mut all: Vec<_> = others.cloned().collect();
+        all.push(binding);
+        self.set_bindings(&subject, all);
+    }
+
+    pub(crate) fn retain_bindings(
+        &mut self,
+        subject: &SubjectName,
+        keep: impl Fn(&Binding) -> bool,
+    ) {
+        let kept = self.bindings_of(subject.as_str()).iter().filter(|one| keep(one)).cloned();
+        self.set_bindings(subject, kept.collect());
+    }
+
+    fn set_bindings(&mut self, subject: &SubjectName, all: Vec<Binding>) {
+        let before = self.bindings.remove(subject).map_or(0, |before| before.len());
+        self.binding_count = self.binding_count.saturating_sub(before).saturating_add(all.len());
+        if !all.is_empty() {
+            self.bindings.insert(subject.clone(), all.into());
+        }
+    }
+
+    /// Adds a group.
+    pub fn put_group(&mut self, name: SubjectName) {
+        self.groups.insert(name);
+    }
+
+    pub(super) fn remove_group(&mut self, name: &SubjectName) {
+        self.groups.remove(name);
+    }
+
+    /// Adds an identity, or replaces the one of its name.
+    pub fn put_identity(&mut self, identity: Identity) {
+        self.remove_identity(&identity.name);
+        self.credentials.extend(credentials_of(&identity).map(|one| (one, identity.name.clone())));
+        self.session_count = self.session_count.saturating_add(identity.sessions.len());
+        self.identities.insert(identity.name.clone(), Arc::new(identity));
+    }
+
+    pub(super) fn remove_identity(&mut self, name: &SubjectName) {
+        let Some(identity) = self.identities.remove(name) else { return };
+        for credential in credentials_of(&identity) {
+            self.credentials.remove(&credential);
+        }
+        self.session_count = self.session_count.saturating_sub(identity.sessions.len());
+    }
+
+    /// Changes each identity that `is_meant`.
+    pub(super) fn change_identities(
+        &mut self,
+        is_meant: impl Fn(&Identity) -> bool,
+        change: impl Fn(&mut Identity),
+    ) {
+        let meant = self.identities().filter(|one| is_meant(one)).map(|one| Identity::clone(one));
+        for mut identity in meant.collect::<Vec<_>>() {
+            change(&mut identity);
+            self.put_identity(identity);
+        }
+    }
+}
+
+fn credentials_of(identity: &Identity) -> impl Iterator<Item = Credential> {
+    let logins = identity.logins.iter().copied().map(Credential::Login);
+    let sessions = identity.sessions.iter().map(|session| Credential::Session(session.key));
+    logins.chain(sessions).chain(identity.invitation.map(|one| Credential::Invitation(one.code)))
+}

@@ -1,0 +1,101 @@
+//! Finding and listing objects as one caller sees them: what is hidden is not there, not even as "ambiguous".
+
+use std::sync::Arc;
+
+use crate::access::{Kind, Rights, Verb};
+use crate::command::{ObjectKind, Refusal};
+use crate::event::Event;
+use crate::health::Facts;
+use crate::name::{Folded, Named};
+use crate::service::Service;
+use crate::state::State;
+use crate::table::{LookupError, Table};
+use crate::versioned::{Class, Versioned};
+
+impl From<ObjectKind> for Kind {
+    fn from(kind: ObjectKind) -> Self {
+        match kind {
+            ObjectKind::Secret => Self::Secret,
+            ObjectKind::Config => Self::Config,
+            ObjectKind::Service => Self::Service,
+            ObjectKind::Node => Self::Node,
+            ObjectKind::Cluster | ObjectKind::Token => Self::Cluster,
+        }
+    }
+}
+
+impl Rights {
+    /// The secret or config that a reference names, among those that the caller may see.
+    pub fn find_value<'a>(
+        &self,
+        state: &'a State,
+        class: Class,
+        reference: &str,
+    ) -> Result<&'a Arc<Versioned>, Refusal> {
+        self.find(class, state.of_class(class), reference)
+    }
+
+    /// The same of a service.
+    pub fn find_service<'a>(
+        &self,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Service>, Refusal> {
+        self.find(ObjectKind::Service, state.services(), reference)
+    }
+
+    fn find<'a, T: Named>(
+        &self,
+        kind: impl Into<ObjectKind>,
+        table: &'a Table<T>,
+        reference: &str,
+    ) -> Result<&'a Arc<T>, Refusal> {
+        let kind = kind.into();
+        let sees_all = self.may(Verb::See, kind, "*");
+        let is_seen = |one: &T| sees_all || self.may(Verb::See, kind, one.folded().as_str());
+        table.find_among(reference, is_seen).map_err(|failed| match failed {
+            LookupError::NotFound if !sees_all => self.not_found(kind.into(), reference).into(),
+            LookupError::NotFound | LookupError::Ambiguous(_) => {
+                Refusal::lookup(kind, reference, failed)
+            }
+        })
+    }
+
+    /// The objects that the caller may see, ordered by name, those behind `after`. It seeks, and walks past no hidden one.
+    pub fn list<'a, T: Named>(
+        &self,
+        kind: impl Into<Kind>,
+        table: &'a Table<T>,
+        after: Option<&'a Folded>,
+    ) -> impl Iterator<Item = &'a Arc<T>> {
+        self.visible(kind.into()).into_iter().flat_map(move |names| {
+            let named = table.named_from(&Folded::of(names.prefix()), after);
+            named.take_while(move |(name, _)| names.covers(name.as_str())).map(|(_, one)| one)
+        })
+    }
+
+    /// How many of them there are.
+    pub fn count<T: Named>(&self, kind: Kind, table: &Table<T>) -> usize {
+        if self.may(Verb::See, kind, "*") {
+            table.len()
+        } else {
+            self.list(kind, table, None).count()
+        }
+    }
+
+    /// Takes the objects out of what `coffer status` warns of that the caller may not see.
+    pub fn hide_from(&self, facts: &mut Facts) {
+        facts.stored_certificates.retain(|one| {
+            let (kind, name) = one.object.split_once(' ').unwrap_or_default();
+            Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
+        });
+        for services in [&mut facts.services.crashing, &mut facts.services.short] {
+            services.retain(|name| self.may(Verb::See, Kind::Service, name));
+        }
+    }
+
+    /// Whether the caller may hear of an event.
+    pub fn sees(&self, event: &Event) -> bool {
+        self.may(Verb::See, event.kind, &event.name)
+    }
+}

@@ -1,0 +1,187 @@
+//! The rights of a caller at the door, and for as long as a stream lasts. Nothing is decided here: `Rights` does that.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Status};
+use vault_core::access::{AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who};
+use vault_core::command::Actor;
+use vault_core::state::State;
+
+use super::convert::request_context;
+use super::errors::OrStatus as _;
+use super::read_consistency;
+use crate::manager::Manager;
+use crate::node::Daemon;
+use crate::raft::{Freshness, View};
+
+/// What answers without a majority waits so long for the newest rights, and then takes this manager's own.
+const MAJORITY_PATIENCE: Duration = Duration::from_secs(1);
+/// A stream that is silent is judged again so often.
+const JUDGE_EVERY: Duration = Duration::from_millis(250);
+
+/// What the door found of a caller.
+#[derive(Default)]
+pub(super) struct Admission {
+    pub rights: Rights,
+    /// The index of the newest state, if it was asked for: the call need not ask again.
+    pub newest: Option<u64>,
+    pub refused: Option<Status>,
+}
+
+/// Judges a call of anybody but the daemon's own user by the least that it needs, as of the newest state: a right that was taken
+/// away is gone from the next call on, on every manager.
+pub(super) async fn admit(
+    daemon: &Daemon,
+    actor: &Actor,
+    call: Call,
+    freshness: Freshness,
+) -> Result<Admission, Status> {
+    let who = call.who().ok_or_else(|| Status::permission_denied("nobody may make this call"))?;
+    let is_remote = actor.caller == Some(Caller::Remote);
+    let manager = match (daemon.manager(), who) {
+        (_, Who::Socket | Who::Login) => return Ok(Admission::default()),
+        (Ok(manager), _) => manager,
+        // No binding can be read here. These tell of this machine alone, and what they tell of objects is filtered by no rights.
+        (Err(_), _) if !is_remote && is_of_this_node(call) => return Ok(Admission::default()),
+        (Err(error), _) => return Err(error.into()),
+    };
+    let judged = |state: &State, newest| {
+        let rights = state.rights(Some(actor), manager.now());
+        Admission { refused: require(&rights, who).or_status().err(), rights, newest }
+    };
+    // These read nothing, and are judged where they are applied.
+    if matches!(call, Call::SecretsCreate | Call::ConfigsCreate) {
+        let quick = manager.consensus().with_state(|state| judged(state, None));
+        if quick.refused.is_none() {
+            return Ok(quick);
+        }
+    }
+    let answers_alone = call == Call::SwarmStatus
+        || !is_remote
+            && (freshness != Freshness::Newest || is_of_this_node(call) || call == Call::AuditTail);
+    let newest = if answers_alone {
+        timeout(MAJORITY_PATIENCE, manager.consensus().read()).await.ok().and_then(Result::ok)
+    } else {
+        Some(manager.read().await?)
+    };
+    Ok(match newest {
+        Some(view) => judged(&view.state, Some(view.applied_index())),
+        None => manager.consensus().with_state(|state| judged(state, None)),
+    })
+}
+
+/// What a worker and a locked manager answer, too.
+fn is_of_this_node(call: Call) -> bool {
+    matches!(call, Call::SwarmStatus | Call::AuditOpens | Call::AuditVerify)
+}
+
+fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {
+    match who {
+        Who::Right(verb, kind) => rights.require_some(verb, kind),
+        Who::Admin(why) => rights.require_login().and_then(|()| {
+            rights.require(&Need::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
+                let who =
+                    if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
+                RefusalKind::Denied
+                    .because(format!("only {who} may do this: {why}. Repeat it as root"))
+            })
+        }),
+        Who::Known => rights.require_login(),
+        Who::Root(_)
+        | Who::Socket
+        | Who::Login
+        | Who::Managers
+        | Who::Nodes
+        | Who::Certified
+        | Who::Anybody => Err(RefusalKind::Denied.because("this caller may not make this call")),
+    }
+}
+
+/// The author of a call, whose rights can be looked up at any time.
+#[derive(Clone)]
+pub(super) struct Reader {
+    pub manager: Arc<Manager>,
+    actor: Actor,
+}
+
+/// The answers of a call that streams.
+pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+impl Reader {
+    pub(super) fn of<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
+        let actor = request_context(request, &[])?.actor.unwrap_or(Actor::NOBODY);
+        Ok(Self { manager: daemon.manager()?, actor })
+    }
+
+    /// As of a state. The daemon's own user could read all of it from memory.
+    pub(super) fn rights_in(&self, state: &State) -> Rights {
+        if self.actor.caller.is_some_and(Caller::owns_daemon) {
+            return Rights::root();
+        }
+        state.rights(Some(&self.actor), self.manager.now())
+    }
+
+    /// As this manager knows them now.
+    pub(super) fn rights(&self) -> Rights {
+        self.manager.consensus().with_state(|state| self.rights_in(state))
+    }
+
+    /// Ends a stream with the refusal once its reader has lost the right to it.
+    pub(super) fn while_allowed<T: Send + 'static>(
+        self,
+        source: impl Stream<Item = Result<T, Status>> + Send + 'static,
+        require: impl Fn(&Rights) -> Result<(), AccessRefusal> + Send + Sync + 'static,
+    ) -> Answers<T> {
+        let source: Answers<T> = Box::pin(source);
+        if self.actor.caller.is_some_and(Caller::owns_daemon) {
+            return source;
+        }
+        Box::pin(stream::unfold(Some((source, self, require)), async |open| {
+            let (mut source, reader, require) = open?;
+            loop {
+                let next = tokio::select! {
+                    next = source.next() => Some(next?),
+                    () = sleep(JUDGE_EVERY) => None,
+                };
+                if let Err(refused) =
+                    reader.require_majority().and_then(|()| require(&reader.rights()).or_status())
+                {
+                    return Some((Err(refused), None));
+                }
+                if let Some(next) = next {
+                    return Some((next, Some((source, reader, require))));
+                }
+            }
+        }))
+    }
+
+    /// A manager that is cut off hears of no revocation.
+    fn require_majority(&self) -> Result<(), Status> {
+        if self.actor.caller == Some(Caller::Remote) && self.manager.is_lost() {
+            return Err(Status::unavailable(
+                "this manager has had no leader for half a minute: try again, or ask another one",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Daemon {
+    /// A view as new as a call needs it, and what its caller may do there.
+    pub(super) fn view_for<T>(
+        &self,
+        request: &Request<T>,
+    ) -> impl Future<Output = Result<(Arc<Manager>, View, Rights), Status>> + use<T> {
+        let (reader, freshness) = (Reader::of(self, request), read_consistency::of(request));
+        async move {
+            let reader = reader?;
+            let view = reader.manager.read_as(freshness).await?;
+            let rights = reader.rights_in(&view.state);
+            Ok((reader.manager, view, rights))
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! `Access`: who there is, what they may do, and their logins.
+
+use pki::token::TokenSecret;
+use proto::v1;
+use proto::v1::access_server::Access;
+use tonic::{Request, Response, Status};
+use vault_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
+use vault_core::command::{Action, Actor};
+use vault_core::id::ObjectId;
+use vault_core::limits::{IDENTITIES_MAX, INVITATION_NS};
+use vault_core::name::{Folded, Named};
+use vault_core::state::State;
+use vault_core::table::Table;
+
+use super::login;
+use super::subjects::{self, binding_from, binding_to, end_from, end_to, name_from, need_from};
+use crate::api::convert::{self, nanos, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::manager::RequestContext;
+use crate::node::Daemon;
+use crate::os::{clock, entropy};
+
+/// Of those who could give a right, so many are named.
+const GRANTERS_SHOWN: usize = 5;
+/// Holders of a right in one answer.
+const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
+
+type Changed = Result<Response<v1::AccessChanged>, Status>;
+
+impl Daemon {
+    async fn change_access(&self, context: RequestContext, step: Step) -> Changed {
+        let index = self.manager()?.act_for(context, Action::Access(step)).await?.index;
+        Ok(Response::new(v1::AccessChanged { index }))
+    }
+}
+
+#[tonic::async_trait]
+impl Access for Daemon {
+    async fn challenge(
+        &self,
+        request: Request<v1::ChallengeRequest>,
+    ) -> Result<Response<v1::ChallengeResponse>, Status> {
+        let key = login::key_of(&request_context(&request, &[])?)?;
+        Ok(Response::new(v1::ChallengeResponse {
+            cluster_id: self.manager()?.membership().cluster.to_string(),
+            challenge: login::challenge(&key, clock::now().secs()),
+        }))
+    }
+
+    async fn login(
+        &self,
+        request: Request<v1::LoginRequest>,
+    ) -> Result<Response<v1::LoginResponse>, Status> {
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn logout(&self, request: Request<v1::LogoutRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        let key = login::key_of(&context)?;
+        self.change_access(context, Step::Logout(key)).await
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<v1::WhoAmIRequest>,
+    ) -> Result<Response<v1::WhoAmIResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let rights = manager.rights(&view.state, &context);
+        let identity = rights.identity();
+        Ok(Response::new(v1::WhoAmIResponse {
+            identity: identity.map_or_else(String::new, |one| one.name.to_string()),
+            login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::NOBODY)),
+            is_root: rights.is_root(),
+            is_suspended: identity.is_some_and(|one| one.is_suspended),
+            groups: rights.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
+            bindings: rights.bindings().map(binding_to).collect(),
+            session_until: rights.session().map_or(0, |session| nanos(session.until)),
+            identity_until: identity.map_or(0, |one| end_to(one.until)),
+            cluster_id: manager.membership().cluster.to_string(),
+        }))
+    }
+
+    async fn can_i(
+        &self,
+        request: Request<v1::CanIRequest>,
+    ) -> Result<Response<v1::CanIResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
+        let (need, policy, now) =
+            (need_from(&verb, &kind, &name)?, view.state.policy(), manager.now());
+        let mut rights = manager.rights(&view.state, &context);
+        let own = rights.clone();
+        if !subject.is_empty() {
+            own.require(&need_to_ask(&need)).or_status()?;
+            rights =
+                policy.rights_of_subject(policy.subject(&name_from(&subject)?).or_status()?, now);
+        }
+        let allowed = rights.require(&need).is_ok();
+        let mut answer = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
+        if allowed {
+            let binding = rights.binding_for(&need);
+            answer.binding = binding
+                .map(|one| if subject.is_empty() { binding_to(one) } else { as_seen(&own, one) });
+        } else {
+            answer.roles = Role::with(need.verb, need.kind).map(|role| role.to_string()).collect();
+            let granters = policy.granters(&need, now, GRANTERS_SHOWN);
+            answer.granters = granters.iter().map(ToString::to_string).collect();
+        }
+        Ok(Response::new(answer))
+    }
+
+    async fn who(
+        &self,
+        request: Request<v1::WhoRequest>,
+    ) -> Result<Response<v1::WhoResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let v1::WhoRequest { verb, kind, name } = request.into_inner();
+        let need = need_from(&verb, &kind, &name)?;
+        rights.require(&need_to_ask(&need)).or_status()?;
+        let mut all =
+            view.state.policy().holders(&need, manager.now()).map(|one| v1::RightHolder {
+                subject: one.subject.to_string(),
+                binding: Some(as_seen(&rights, &one.binding)),
+                by_use: one.is_by_use,
+            });
+        let holders = all.by_ref().take(HOLDERS_MAX).collect();
+        Ok(Response::new(v1::WhoResponse { holders, is_cut: all.next().is_some() }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListAccessRequest>,
+    ) -> Result<Response<v1::ListAccessResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
+        let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
+        for name in state.policy().subjects_after(after.as_ref().map_or("", Folded::as_str)) {
+            let subject = subjects::subject_to(state, &rights, &name, now);
+            if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
+                break;
+            }
+        }
+        let (subjects, next) = page.finish();
+        Ok(Response::new(v1::ListAccessResponse { subjects, next, index: state.index() }))
+    }
+
+    async fn grant(
+        &self,
+        request: Request<v1::GrantRequest>,
+    ) -> Result<Response<v1::GrantResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let v1::GrantRequest { binding, dry_run } = request.into_inner();
+        let (binding, state) = (binding_from(binding)?, &view.state);
+        let step = Step::Grant(binding.clone());
+        let index = if dry_run {
+            state.judge(&rights, &Action::Access(step.clone()), manager.now()).or_status()?;
+            state.policy().after(&step, manager.now()).map(|_| state.index()).or_status()?
+        } else {
+            manager.act_for(context, Action::Access(step)).await?.index
+        };
+        // Whoever may give it sees all of these.
+        Ok(Response::new(v1::GrantResponse {
+            index,
+            identities: count(state.policy().members(&binding.subject)),
+            secrets: reached(&binding, Kind::Secret, state.secrets()),
+            configs: reached(&binding, Kind::Config, state.configs()),
+            services: reached(&binding, Kind::Service, state.services()),
+        }))
+    }
+
+    async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        self.change_access(context, Step::Revoke(binding_from(request.into_inner().binding)?)).await
+    }
+
+    async fn invite(
+        &self,
+        request: Request<v1::InviteRequest>,
+    ) -> Result<Response<v1::InviteResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
+        let is_bound = !role.is_empty() || !names.is_empty() || until != 0;
+        let grant = is_bound
+            .then(|| binding_from(Some(v1::Binding { subject: name.clone(), role, names, until })));
+        let code = TokenSecret::new(entropy::random());
+        let invite = Some(manager.code_digest(&code));
+        let change = IdentityChange { invite, grant: grant.transpose()?, ..change_of(&name)? };
+        let action = Action::Access(Step::Identity(Box::new(change)));
+        view.state.judge(&rights, &action, manager.now()).or_status()?;
+        let line =
+            login::line(&manager, login::addr_of(&manager, &view.state, addr)?, Some(code)).await?;
+        let invited_until = nanos(manager.now().plus(INVITATION_NS));
+        let index = manager.act_for(context, action).await?.index;
+        Ok(Response::new(v1::InviteResponse { line, invited_until, index }))
+    }
+
+    async fn update_identity(&self, request: Request<v1::UpdateIdentityRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        let (_, view, _) = self.view_for(&request).await?;
+        let v1::UpdateIdentityRequest { name, suspended, until, add_user, remove_login } =
+            request.into_inner();
+        let said = |text: String| Some(text).filter(|text| !text.is_empty());
+        let change = IdentityChange {
+            is_suspended: suspended,
+            until: until.map(end_from),
+            add_login: said(add_user)
+                .map(|user| subjects::user_from(&view.state, &user))
+                .transpose()?,
+            remove_login: said(remove_login)
+                .map(|one| subjects::login_from(&view.state, &one))
+                .transpose()?,
+            ..change_of(&name)?
+        };
+        self.change_access(context, Step::Identity(Box::new(change))).await
+    }
+
+    async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
+        let (add, remove) = (subjects::members_from(&add)?, subjects::members_from(&remove)?);
+        self.change_access(context, Step::Group { name: name_from(&name)?, add, remove }).await
+    }
+
+    async fn remove(&self, request: Request<v1::RemoveSubjectRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        self.change_access(context, Step::Remove(name_from(&request.into_inner().name)?)).await
+    }
+
+    async fn login_line(
+        &self,
+        request: Request<v1::LoginLineRequest>,
+    ) -> Result<Response<v1::LoginLineResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let v1::LoginLineRequest { addr, rotate } = request.into_inner();
+        let addr = login::addr_of(&manager, &view.state, addr)?;
+        if rotate {
+            manager.set_api_root(context, true).await?;
+        }
+        Ok(Response::new(v1::LoginLineResponse { line: login::line(&manager, addr, None).await? }))
+    }
+}
+
+fn change_of(name: &str) -> Result<IdentityChange, Status> {
+    Ok(IdentityChange::of(name_from(name)?, ObjectId::from_entropy(entropy::random())))
+}
+
+/// What it takes to ask who else has a right.
+fn need_to_ask(need: &Need) -> Need {
+    Need { verb: Verb::See, kind: Kind::Access, ..need.clone() }
+}
+
+/// Somebody else's binding. Of one over more names than the caller may see, the role alone.
+fn as_seen(rights: &Rights, binding: &Binding) -> v1::Binding {
+    if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
+        return binding_to(binding);
+    }
+    let (subject, names) = ("(hidden)".to_owned(), "(wider)".to_owned());
+    v1::Binding { subject, role: binding.role.to_string(), names, until: 0 }
+}
+
+fn login_of(state: &State, rights: &Rights, actor: &Actor) -> String {
+    let node = actor.node.and_then(|node| state.node(node));
+    let host = node.map_or("this manager", |node| node.hostname.as_str());
+    match (rights.session(), &actor.client) {
+        (Some(session), _) => session.to_string(),
+        (None, Some(client)) => {
+            format!("certificate {} of {}", client.serial_text(), client.name())
+        }
+        (None, None) if rights.is_root() => format!("root on {host}"),
+        (None, None) => format!("user {} on {host}", actor.uid),
+    }
+}
+
+fn reached<T: Named>(binding: &Binding, kind: Kind, table: &Table<T>) -> u64 {
+    let named = table.named_from(&Folded::of(binding.names.prefix()), None);
+    count(named.take_while(|(name, _)| binding.allows(Verb::See, kind, name.as_str())))
+}
+
+fn count(all: impl Iterator) -> u64 {
+    u64::try_from(all.count()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,124 @@
+//! Logging in by an SSH key, and the line that tells a laptop where, and whom to believe.
+
+use std::net::SocketAddr;
+use std::sync::LazyLock;
+
+use pki::login::{self, LoginLine, SSH_NAMESPACE};
+use pki::public::KeyDigest;
+use pki::ssh;
+use pki::token::{RootDigest, TokenSecret};
+use proto::v1;
+use ring::hmac;
+use tonic::Status;
+use vault_core::state::State;
+use zeroize::Zeroizing;
+
+use crate::api::convert::nanos;
+use crate::api::errors::OrStatus as _;
+use crate::manager::{Manager, RequestContext};
+use crate::os::{clock, entropy};
+
+/// Time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
+const CHALLENGE_SECS: u64 = 120;
+/// Of this process alone, so that it need not remember its challenges.
+static CHALLENGE_KEY: LazyLock<hmac::Key> =
+    LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &entropy::random::<32>()));
+
+/// The key that the caller proved.
+pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
+    let key = context.actor.as_ref().and_then(|actor| actor.key);
+    key.ok_or_else(|| {
+        Status::failed_precondition("a caller on the manager's own machine has no session")
+    })
+}
+
+/// The time, and a tag over it and the key.
+pub(super) fn challenge(key: &KeyDigest, now_secs: u64) -> Vec<u8> {
+    let at = now_secs.to_be_bytes();
+    [&at, hmac::sign(&CHALLENGE_KEY, &[&at[..], key.bytes()].concat()).as_ref()].concat()
+}
+
+fn is_fresh(challenge: &[u8], key: &KeyDigest, now_secs: u64) -> bool {
+    challenge.split_first_chunk().is_some_and(|(at, tag)| {
+        now_secs.abs_diff(u64::from_be_bytes(*at)) <= CHALLENGE_SECS
+            && hmac::verify(&CHALLENGE_KEY, &[&at[..], key.bytes()].concat(), tag).is_ok()
+    })
+}
+
+pub(super) async fn log_in(
+    manager: &Manager,
+    context: RequestContext,
+    request: v1::LoginRequest,
+) -> Result<v1::LoginResponse, Status> {
+    let (key, code) = (key_of(&context)?, Zeroizing::new(request.code));
+    let code = (!code.is_empty()).then(|| login::parse_code(&code).ok_or(login::LoginLineError));
+    let code = code.transpose().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if !is_fresh(&request.challenge, &key, clock::now().secs()) {
+        return Err(Status::permission_denied(
+            "the login took more than two minutes, or the manager was restarted: try again",
+        ));
+    }
+    let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
+    let by = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
+    let by = by.map_err(|error| Status::permission_denied(error.to_string()))?;
+    manager.log_in(context, (key, by), code.as_ref()).await?;
+    let view = manager.read().await?;
+    let rights = view.state.policy().rights_of_key(&key, manager.now());
+    rights.require_login().or_status()?;
+    let port = manager.meters().clients.port();
+    let root = view.state.cluster().and_then(|cluster| cluster.api_root.as_ref());
+    let root = root.map(|root| root.certificate.clone());
+    Ok(v1::LoginResponse {
+        identity: rights.identity().map_or_else(String::new, |one| one.name.to_string()),
+        session_until: rights.session().map_or(0, |session| nanos(session.until)),
+        docker_ca: manager.meters().clients.brought_issuer().or(root).unwrap_or_default(),
+        other_addrs: port
+            .map_or_else(Vec::new, |port| others(&view.state, manager, port.addr.port())),
+    })
+}
+
+fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {
+    let others = state.managers().filter(|node| node.id != manager.node_id());
+    let addrs = others.filter_map(|node| node.addr.parse::<SocketAddr>().ok());
+    addrs.map(|addr| SocketAddr::new(addr.ip(), port).to_string()).collect()
+}
+
+/// Where people reach this manager, unless the caller knows better.
+pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result<String, Status> {
+    if !asked.is_empty() {
+        let wrong = || Status::invalid_argument("expected the address as HOST:PORT");
+        return login::is_addr(&asked).then_some(asked).ok_or_else(wrong);
+    }
+    let port = manager.meters().clients.port().ok_or_else(|| {
+        Status::failed_precondition(
+            "this manager serves nobody on other machines yet. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer and run 'systemctl restart coffer' (or start cofferd with --api-addr), then try again",
+        )
+    })?;
+    let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
+    Ok(port.addr_for_people(own))
+}
+
+/// What `coffer login` is given.
+pub(super) async fn line(
+    manager: &Manager,
+    addr: String,
+    code: Option<TokenSecret>,
+) -> Result<String, Status> {
+    let root = RootDigest::of(&manager.api_root().await?);
+    Ok(LoginLine { addr, root, code }.to_text().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_challenge_holds_for_its_key_and_two_minutes() {
+        let (key, other) = (KeyDigest::from_bytes([1; 32]), KeyDigest::from_bytes([2; 32]));
+        let made = challenge(&key, 1_000);
+        assert!(is_fresh(&made, &key, 1_120));
+        assert!(!is_fresh(&made, &key, 1_121) && !is_fresh(&made, &other, 1_000));
+        let later = [&2_000_u64.to_be_bytes(), &made[8..]].concat();
+        assert!(!is_fresh(&later, &key, 2_000) && !is_fresh(&made[..8], &key, 1_000));
+    }
+}

@@ -1,0 +1,155 @@
+//! Identities, groups and bindings, as calls say them.
+
+use std::fmt::Display;
+
+use pki::ssh::Fingerprint;
+use proto::v1;
+use tonic::Status;
+use vault_core::access::{
+    Binding, FOREVER, Kind, Login, Names, Need, Rights, Role, SubjectName, Verb,
+};
+use vault_core::id::NodeId;
+use vault_core::limits::{GROUP_CHANGE_MAX, TASK_USERS_FIRST};
+use vault_core::node;
+use vault_core::state::State;
+use vault_core::time::Timestamp;
+
+use crate::api::convert::nanos;
+use crate::api::errors::OrStatus as _;
+
+fn invalid(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+pub(super) fn name_from(text: &str) -> Result<SubjectName, Status> {
+    SubjectName::parse(text).map_err(invalid)
+}
+
+pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status> {
+    if texts.len() > GROUP_CHANGE_MAX {
+        return Err(invalid(format_args!("name at most {GROUP_CHANGE_MAX} members at a time")));
+    }
+    texts.iter().map(|text| name_from(text)).collect()
+}
+
+/// What lies before 1970 is past, and never no end.
+pub(super) fn end_from(nanos: i64) -> Timestamp {
+    if nanos == 0 { FOREVER } else { Timestamp::from_nanos(nanos.try_into().unwrap_or(1)) }
+}
+
+pub(super) fn end_to(until: Timestamp) -> i64 {
+    if until == FOREVER { 0 } else { nanos(until) }
+}
+
+pub(super) fn binding_from(binding: Option<v1::Binding>) -> Result<Binding, Status> {
+    let v1::Binding { subject, role, names, until } = binding.unwrap_or_default();
+    Ok(Binding {
+        subject: name_from(&subject)?,
+        role: Role::parse(&role).map_err(invalid)?,
+        names: Names::parse(&names).map_err(invalid)?,
+        until: end_from(until),
+    })
+}
+
+pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
+    v1::Binding {
+        subject: binding.subject.to_string(),
+        role: binding.role.to_string(),
+        names: binding.names.to_string(),
+        until: end_to(binding.until),
+    }
+}
+
+/// A question about a right. Without a name it is about all names.
+pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Status> {
+    let (verb, kind) = (Verb::parse(verb).map_err(invalid)?, Kind::parse(kind).map_err(invalid)?);
+    if Role::with(verb, kind).next().is_none() {
+        let verbs = Verb::ALL.iter().filter(|verb| Role::Admin.has(**verb, kind));
+        let verbs = verbs.map(|verb| verb.as_str()).collect::<Vec<_>>().join(", ");
+        return Err(invalid(format_args!("{kind} has no verb {verb}: expected one of {verbs}")));
+    }
+    if name.is_empty() || !kind.has_names() {
+        return Ok(Need::of_all(verb, kind));
+    }
+    Ok(Need::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
+}
+
+/// `HOST:UID`. The host is looked up now: its name is a node's own word, its ID is not.
+pub(super) fn user_from(state: &State, text: &str) -> Result<Login, Status> {
+    let (host, uid) = split_user(text)?;
+    if uid == 0 || uid >= TASK_USERS_FIRST {
+        return Err(invalid(format_args!(
+            "user {uid} is root, or is lent to tasks: it cannot be an identity"
+        )));
+    }
+    match state.find_node(host).or_status()? {
+        node if node.role == node::Role::Manager => Ok(Login::User(node.id, uid)),
+        _ => Err(invalid(format_args!(
+            "{host} is a worker: only a manager's users can be identities"
+        ))),
+    }
+}
+
+/// As `login_to` says it, also of a node that is gone.
+pub(super) fn login_from(state: &State, text: &str) -> Result<Login, Status> {
+    if let Some(key) = Fingerprint::parse(text) {
+        return Ok(Login::SshKey(key));
+    }
+    let (host, uid) = split_user(text)?;
+    let node =
+        NodeId::parse(host).or_else(|_| state.find_node(host).map(|node| node.id)).or_status()?;
+    Ok(Login::User(node, uid))
+}
+
+fn split_user(text: &str) -> Result<(&str, u32), Status> {
+    let split = text.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
+    split.ok_or_else(|| invalid("expected a manager and a user ID, as in host-1:1000"))
+}
+
+fn login_to(state: &State, login: &Login) -> String {
+    match login {
+        Login::User(node, uid) => match state.node(*node) {
+            Some(node) => format!("{}:{uid}", node.hostname),
+            None => login.to_string(),
+        },
+        Login::SshKey(_) => login.to_string(),
+    }
+}
+
+/// An identity or a group as the caller sees it. A team's lead sees those who are bound within the team's names, and no more of them.
+pub(super) fn subject_to(
+    state: &State,
+    rights: &Rights,
+    name: &SubjectName,
+    now: Timestamp,
+) -> Option<v1::Subject> {
+    let is_seen =
+        |one: &&Binding| now < one.until && rights.may(Verb::See, Kind::Access, one.names.as_str());
+    let bindings = state.policy().bindings_of(name.as_str()).iter().filter(is_seen);
+    let identity = state.policy().identity(name.as_str());
+    let subject = v1::Subject {
+        name: name.to_string(),
+        is_group: identity.is_none(),
+        bindings: bindings.map(binding_to).collect(),
+        ..v1::Subject::default()
+    };
+    let sees_all = rights.may(Verb::See, Kind::Access, "*");
+    let Some(identity) = identity.filter(|_| sees_all) else {
+        return Some(subject)
+            .filter(|one| !one.bindings.is_empty() || sees_all && !name.is_built_in());
+    };
+    let sessions = identity.sessions.iter().filter(|session| now < session.until).count();
+    Some(v1::Subject {
+        id: identity.id.to_string(),
+        groups: identity.groups.iter().map(ToString::to_string).collect(),
+        logins: identity.logins.iter().map(|login| login_to(state, login)).collect(),
+        sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
+        is_suspended: identity.is_suspended,
+        until: end_to(identity.until),
+        invited_until: identity
+            .invitation
+            .filter(|open| now < open.until)
+            .map_or(0, |open| nanos(open.until)),
+        ..subject
+    })
+}

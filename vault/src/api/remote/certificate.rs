@@ -1,0 +1,94 @@
+//! What a manager proves itself with at `--api-addr`: a certificate of the cluster's API root, whose key never leaves memory; to
+//! Docker's clients that of `--tls-cert` instead, if there is one.
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pki::login::{LIFETIME_SECS, SERVER_NAME};
+use pki::pem::pem_to_der;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use vault_core::cluster::Cluster;
+
+use crate::manager::{AccessError, Manager};
+use crate::node::Daemon;
+use crate::os::clock;
+use crate::os::error_chain::chain;
+use crate::tls;
+
+/// The certificates of this manager.
+pub(super) struct Certificates {
+    daemon: Arc<Daemon>,
+    brought: Mutex<Option<Arc<CertifiedKey>>>,
+    own: Mutex<Option<Issued>>,
+}
+
+struct Issued {
+    root: String,
+    names: Vec<String>,
+    at_secs: u64,
+    pair: Arc<CertifiedKey>,
+}
+
+impl Certificates {
+    pub(super) fn of(daemon: Arc<Daemon>) -> Self {
+        Self { daemon, brought: Mutex::default(), own: Mutex::default() }
+    }
+
+    /// Docker's clients are shown this from now on.
+    pub(super) fn bring(&self, pair: Arc<CertifiedKey>) {
+        *self.brought.lock() = Some(pair);
+    }
+
+    /// None on a worker, on a locked manager, and before the first invitation.
+    fn own(&self) -> Option<Arc<CertifiedKey>> {
+        let manager = self.daemon.manager().ok()?;
+        let view = manager.consensus().view();
+        let (cluster, node) = (view.state.cluster()?, view.state.node(manager.node_id())?);
+        let root = &cluster.api_root.as_ref()?.certificate;
+        let names = manager.meters().clients.port()?.names(&node.addr);
+        let (now_secs, mut own) = (clock::now().secs(), self.own.lock());
+        let is_good = |one: &Issued| {
+            let is_young =
+                now_secs.checked_sub(one.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);
+            is_young && (&one.root, &one.names) == (root, &names)
+        };
+        if !own.as_ref().is_some_and(is_good) {
+            let pair = issue(&manager, cluster, root, &names)?;
+            *own = Some(Issued { root: root.clone(), names, at_secs: now_secs, pair });
+        }
+        own.as_ref().map(|one| Arc::clone(&one.pair))
+    }
+}
+
+/// With the root behind it: a first login has only its digest.
+fn issue(
+    manager: &Manager,
+    cluster: &Cluster,
+    root: &str,
+    names: &[String],
+) -> Option<Arc<CertifiedKey>> {
+    let issued = manager.api_certificate(cluster, names);
+    let said = |error: &AccessError| {
+        tracing::error!(error = chain(error), "cannot make the certificate for --api-addr")
+    };
+    let (key, own) = issued.inspect_err(said).ok()?;
+    let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
+    let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
+    CertifiedKey::from_der(all, key.into(), &tls::provider()).ok().map(Arc::new)
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let brought = self.brought.lock().clone();
+        brought.filter(|_| hello.server_name() != Some(SERVER_NAME)).or_else(|| self.own())
+    }
+}
+
+impl fmt::Debug for Certificates {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Certificates")
+    }
+}

@@ -1,0 +1,145 @@
+//! People, as asked for: changes of the policy, the API root that they pin, and reads of values.
+
+use std::sync::Arc;
+
+use pki::key::{KeyDocument, KeyError, SigningKey};
+use pki::login::{IssueError, Issuing};
+use pki::public::KeyDigest;
+use pki::ssh::Fingerprint;
+use pki::token::TokenSecret;
+use vault_core::access::{CodeDigest, Step};
+use vault_core::cluster::{ApiRoot, Cluster};
+use vault_core::command::{Action, Refusal};
+use vault_core::limits::PAGE_BYTES_MAX;
+use vault_core::seal::{Kind, Plaintext, seal};
+use vault_core::versioned::{Class, VersionRef, Versioned};
+use vault_memory::Guarded;
+
+use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+use crate::os::{clock, entropy};
+
+/// Why a key, a certificate or a value for people cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+}
+
+/// One version of a secret that was read.
+pub struct ReadValue {
+    pub secret: Arc<Versioned>,
+    pub number: u32,
+    pub value: Guarded,
+}
+
+impl Manager {
+    /// Gives values, once the log says so: as many of the first ones as fit one answer. Returns the entry's index, too.
+    pub async fn read_values(
+        &self,
+        context: RequestContext,
+        wanted: &[(String, VersionRef)],
+    ) -> Result<(Vec<ReadValue>, u64), AccessError> {
+        let view = self.read().await?;
+        let rights = self.rights(&view.state, &context);
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (reference, version) in wanted {
+            let secret = rights.find_value(&view.state, Class::Secret, reference);
+            let secret = secret.map_err(CallError::from)?;
+            let version = secret.resolve(version).ok_or_else(|| {
+                let (name, version) = (secret.name.clone(), version.clone());
+                CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
+            })?;
+            bytes += version.sealed.value_len();
+            if bytes > PAGE_BYTES_MAX / 2 && !found.is_empty() {
+                break;
+            }
+            found.push((secret, version));
+        }
+        let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
+        let index = self.act_for(context, Action::Read(versions.collect())).await?.index;
+        let opened = found.into_iter().map(|(secret, version)| {
+            let value = self.open_version(Class::Secret, secret.id, version)?;
+            Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
+        });
+        Ok((opened.collect::<Result<_, ValueError>>()?, index))
+    }
+
+    /// What the cluster keeps of an invitation's code.
+    pub fn code_digest(&self, code: &TokenSecret) -> CodeDigest {
+        CodeDigest(code.digest(self.membership.cluster.as_str()))
+    }
+
+    /// Makes a key a session, for whose sake an SSH key has signed. A stranger gets nothing into the log.
+    pub async fn log_in(
+        &self,
+        context: RequestContext,
+        (session, by): (KeyDigest, Fingerprint),
+        code: Option<&TokenSecret>,
+    ) -> Result<(), CallError> {
+        let step = Step::Login { session, by, code: code.map(|code| self.code_digest(code)) };
+        self.read().await?.state.policy().after(&step, self.now()).map_err(Refusal::from)?;
+        self.act_for(context, Action::Access(step)).await.map(drop)
+    }
+
+    /// The API root's certificate. The first who needs it has it made.
+    pub async fn api_root(&self) -> Result<String, AccessError> {
+        loop {
+            let view = self.read().await?;
+            if let Some(root) = view.state.cluster().and_then(|cluster| cluster.api_root.as_ref()) {
+                return Ok(root.certificate.clone());
+            }
+            self.set_api_root(RequestContext::default(), false).await?;
+        }
+    }
+
+    /// Makes an API root: the first, or one in place of the present.
+    pub async fn set_api_root(
+        &self,
+        context: RequestContext,
+        replaces: bool,
+    ) -> Result<(), AccessError> {
+        let (cluster, random) = (self.membership.cluster, entropy::source());
+        let document = KeyDocument::generate(&random)?;
+        let certificate = issuing()
+            .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
+        let (value, place) = (
+            Plaintext::new(document.expose().to_vec()),
+            Cluster::seal_context(cluster, Kind::ApiRootKey),
+        );
+        for _ in 0..SEAL_TRIES {
+            let in_use = self.consensus.view().state.key_in_use();
+            let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
+            let action =
+                Action::SetApiRoot(ApiRoot { certificate: certificate.clone(), key }, replaces);
+            match self.act_for(context.clone(), action).await {
+                Err(CallError::Refused(Refusal::OldKey)) => {}
+                other => return Ok(other.map(drop)?),
+            }
+        }
+        Err(CallError::from(Refusal::OldKey).into())
+    }
+
+    /// A new key, and its certificate in DER, by which this manager proves itself to people under these names.
+    pub fn api_certificate(
+        &self,
+        cluster: &Cluster,
+        names: &[String],
+    ) -> Result<(KeyDocument, Vec<u8>), AccessError> {
+        let random = entropy::source();
+        let root_key =
+            SigningKey::parse(self.open_own(cluster, Kind::ApiRootKey)?.expose(), &random)?;
+        let document = KeyDocument::generate(&random)?;
+        let public = SigningKey::parse(document.expose(), &random)?.public_key();
+        Ok((document, issuing().server(names, &public, (cluster.id.as_str(), &root_key))?))
+    }
+}
+
+fn issuing() -> Issuing {
+    Issuing { now_secs: clock::now().secs(), serial: entropy::random() }
+}

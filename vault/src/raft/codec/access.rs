@@ -1,0 +1,228 @@
+//! Identities, groups and bindings, and the steps that change them.
+
+use pki::public::KeyDigest;
+use pki::ssh::Fingerprint;
+use proto::stored::access_step::Step as Stored;
+use proto::stored::snapshot_record::Record;
+use proto::stored::{self, login};
+use vault_core::access::{
+    AccessRefusal, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation, Login,
+    Names, Policy, RefusalKind, Role, Session, Step, SubjectName,
+};
+use vault_core::cluster::ApiRoot;
+use vault_core::id::{NodeId, ObjectId};
+use vault_core::time::Timestamp;
+
+use super::common::{sealed_from, sealed_to};
+use super::{CodecError, needed};
+
+/// A policy in a snapshot: nothing if it is the one that older snapshots mean.
+pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
+    let groups = policy.groups().map(|name| Record::Group(name.to_string()));
+    let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
+    let bindings = policy.bindings().map(|one| Record::Binding(binding_to(one)));
+    let all = [Record::Policy(stored::Blank {})].into_iter().chain(groups).chain(identities);
+    (*policy != Policy::default()).then(|| all.chain(bindings)).into_iter().flatten()
+}
+
+pub(super) fn step_to(step: &Step) -> stored::AccessStep {
+    let texts = |names: &[SubjectName]| names.iter().map(ToString::to_string).collect();
+    let step = match step {
+        Step::Grant(binding) => Stored::Grant(binding_to(binding)),
+        Step::Revoke(binding) => Stored::Revoke(binding_to(binding)),
+        Step::Identity(change) => Stored::Identity(stored::IdentityChange {
+            name: change.name.to_string(),
+            id: change.id.to_string(),
+            invite: change.invite.map(|code| code.0.to_vec()),
+            grant: change.grant.as_ref().map(binding_to),
+            is_suspended: change.is_suspended,
+            until: change.until.map(end_to),
+            add_login: change.add_login.as_ref().map(login_to),
+            remove_login: change.remove_login.as_ref().map(login_to),
+        }),
+        Step::Group { name, add, remove } => Stored::Group(stored::GroupChange {
+            name: name.to_string(),
+            add: texts(add),
+            remove: texts(remove),
+        }),
+        Step::Remove(name) => Stored::Remove(name.to_string()),
+        Step::Login { session, by, code } => Stored::Login(stored::LogIn {
+            session: session.bytes().to_vec(),
+            by: by.0.to_vec(),
+            code: code.map(|code| code.0.to_vec()),
+        }),
+        Step::Logout(key) => Stored::Logout(key.bytes().to_vec()),
+    };
+    stored::AccessStep { step: Some(step) }
+}
+
+pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
+    let code = |code: Option<Vec<u8>>| code.map(|code| digest(&code).map(CodeDigest)).transpose();
+    Ok(match step.step.ok_or(CodecError::UnknownAction)? {
+        Stored::Grant(binding) => Step::Grant(binding_from(binding)?),
+        Stored::Revoke(binding) => Step::Revoke(binding_from(binding)?),
+        Stored::Identity(change) => Step::Identity(Box::new(IdentityChange {
+            name: subject_from(&change.name)?,
+            id: ObjectId::parse(&change.id)?,
+            invite: code(change.invite)?,
+            grant: change.grant.map(binding_from).transpose()?,
+            is_suspended: change.is_suspended,
+            until: change.until.map(end_from),
+            add_login: change.add_login.map(login_from).transpose()?,
+            remove_login: change.remove_login.map(login_from).transpose()?,
+        })),
+        Stored::Group(change) => Step::Group {
+            name: subject_from(&change.name)?,
+            add: subjects_from(&change.add)?,
+            remove: subjects_from(&change.remove)?,
+        },
+        Stored::Remove(name) => Step::Remove(subject_from(&name)?),
+        Stored::Login(one) => Step::Login {
+            session: key_from(&one.session)?,
+            by: Fingerprint(digest(&one.by)?),
+            code: code(one.code)?,
+        },
+        Stored::Logout(key) => Step::Logout(key_from(&key)?),
+    })
+}
+
+fn binding_to(binding: &Binding) -> stored::Binding {
+    stored::Binding {
+        subject: binding.subject.to_string(),
+        role: binding.role.to_string(),
+        names: binding.names.to_string(),
+        until: end_to(binding.until),
+    }
+}
+
+pub(super) fn binding_from(binding: stored::Binding) -> Result<Binding, CodecError> {
+    Ok(Binding {
+        subject: subject_from(&binding.subject)?,
+        role: Role::parse(&binding.role).map_err(|_| CodecError::Range { field: "role" })?,
+        names: Names::parse(&binding.names).map_err(|_| CodecError::Range { field: "names" })?,
+        until: end_from(binding.until),
+    })
+}
+
+fn identity_to(identity: &Identity) -> stored::Identity {
+    let session = |one: &Session| stored::Session {
+        key: one.key.bytes().to_vec(),
+        by: one.by.0.to_vec(),
+        until: one.until.nanos(),
+    };
+    stored::Identity {
+        id: identity.id.to_string(),
+        name: identity.name.to_string(),
+        groups: identity.groups.iter().map(ToString::to_string).collect(),
+        logins: identity.logins.iter().map(login_to).collect(),
+        sessions: identity.sessions.iter().map(session).collect(),
+        invitation: identity
+            .invitation
+            .map(|one| stored::Invitation { code: one.code.0.to_vec(), until: one.until.nanos() }),
+        until: end_to(identity.until),
+        is_suspended: identity.is_suspended,
+    }
+}
+
+pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, CodecError> {
+    let session = |one: stored::Session| {
+        let (key, by) = (key_from(&one.key)?, Fingerprint(digest(&one.by)?));
+        Ok::<_, CodecError>(Session { key, by, until: Timestamp::from_nanos(one.until) })
+    };
+    let invitation = |one: stored::Invitation| {
+        digest(&one.code).map(|code| Invitation {
+            code: CodeDigest(code),
+            until: Timestamp::from_nanos(one.until),
+        })
+    };
+    Ok(Identity {
+        id: ObjectId::parse(&identity.id)?,
+        name: subject_from(&identity.name)?,
+        groups: subjects_from(&identity.groups)?,
+        logins: identity.logins.into_iter().map(login_from).collect::<Result<_, _>>()?,
+        sessions: identity.sessions.into_iter().map(session).collect::<Result<_, _>>()?,
+        invitation: identity.invitation.map(invitation).transpose()?,
+        until: end_from(identity.until),
+        is_suspended: identity.is_suspended,
+    })
+}
+
+fn login_to(login: &Login) -> stored::Login {
+    let way = match *login {
+        Login::SshKey(key) => login::Way::SshKey(key.0.to_vec()),
+        Login::User(node, uid) => {
+            login::Way::User(stored::LocalUser { node: node.to_string(), uid })
+        }
+    };
+    stored::Login { way: Some(way) }
+}
+
+fn login_from(login: stored::Login) -> Result<Login, CodecError> {
+    Ok(match login.way.ok_or(CodecError::UnknownAction)? {
+        login::Way::SshKey(key) => Login::SshKey(Fingerprint(digest(&key)?)),
+        login::Way::User(user) => Login::User(NodeId::parse(&user.node)?, user.uid),
+    })
+}
+
+pub(super) fn api_root_to(root: &ApiRoot) -> stored::ApiRoot {
+    stored::ApiRoot { certificate: root.certificate.clone(), key: Some(sealed_to(&root.key)) }
+}
+
+pub(super) fn set_api_root_to(root: &ApiRoot, replaces: bool) -> stored::command::Action {
+    stored::command::Action::SetApiRoot(stored::SetApiRoot {
+        root: Some(api_root_to(root)),
+        replaces,
+    })
+}
+
+pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, CodecError> {
+    let root = needed("API root", root)?;
+    Ok(ApiRoot { certificate: root.certificate, key: sealed_from(root.key)? })
+}
+
+/// Kinds of refusals, with their numbers on disk.
+const REFUSALS: [(RefusalKind, u32); 5] = [
+    (RefusalKind::Unauthenticated, 1),
+    (RefusalKind::Denied, 2),
+    (RefusalKind::NotFound, 3),
+    (RefusalKind::Invalid, 4),
+    (RefusalKind::Full, 5),
+];
+
+pub(super) fn refusal_to(refusal: &AccessRefusal) -> stored::AccessRefusal {
+    let found = REFUSALS.into_iter().find(|(kind, _)| *kind == refusal.kind);
+    stored::AccessRefusal {
+        kind: found.expect("every kind has a number").1,
+        text: refusal.text.clone(),
+    }
+}
+
+pub(super) fn refusal_from(refusal: stored::AccessRefusal) -> Result<AccessRefusal, CodecError> {
+    let found = REFUSALS.into_iter().find(|(_, number)| *number == refusal.kind);
+    found.map(|(kind, _)| kind.because(refusal.text)).ok_or(CodecError::Range { field: "refusal" })
+}
+
+pub(super) fn subject_from(name: &str) -> Result<SubjectName, CodecError> {
+    SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
+}
+
+fn subjects_from<T: FromIterator<SubjectName>>(names: &[String]) -> Result<T, CodecError> {
+    names.iter().map(|name| subject_from(name)).collect()
+}
+
+pub(super) fn key_from(bytes: &[u8]) -> Result<KeyDigest, CodecError> {
+    digest(bytes).map(KeyDigest::from_bytes)
+}
+
+fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
+    bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })
+}
+
+/// Stored one higher, so that 0 is no end, and an end at the start of 1970 stays one.
+fn end_to(until: Timestamp) -> u64 {
+    until.nanos().wrapping_add(1)
+}
+
+fn end_from(stored: u64) -> Timestamp {
+    stored.checked_sub(1).map_or(FOREVER, Timestamp::from_nanos)
+}
