@@ -86,7 +86,7 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
 
 /// Each bug, with the check that finds it: the table of `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
-const FOUND_BY: [(&str, &str); 17] = [
+const FOUND_BY: [(&str, &str); 21] = [
     ("acknowledged-before-flush", "nothing_acknowledged_is_lost_when_the_power_goes"),
     ("flush-error-forgiven", "nothing_is_acknowledged_after_a_flush_that_failed"),
     ("vote-answered-before-stored", "nobody_is_elected_by_a_vote_that_is_not_on_a_disk"),
@@ -104,6 +104,10 @@ const FOUND_BY: [(&str, &str); 17] = [
     ("demoted-member-believed", "who_was_demoted_is_not_heard"),
     ("name-not-looked-at", "a_name_is_taken_once"),
     ("apply-differs-by-node", "all_managers_hold_the_same"),
+    ("grant-outlives-granter", "people_who_work_together_never_gain_what_none_of_them_had"),
+    ("use-of-new-grants-alone", "nobody_changes_a_service_that_reads_what_they_may_not_use"),
+    ("fold-forgotten", "a_right_is_explained_exactly_when_the_command_succeeds"),
+    ("rights-judged-at-the-door-alone", "a_right_that_goes_between_the_door_and_the_log_is_gone"),
 ];
 
 #[cfg(debug_assertions)]

@@ -18,6 +18,8 @@ use crate::service::tests::{grant, granting, spec};
 use crate::service::{Grant, ServiceSpec};
 use crate::versioned::{VersionLabel, VersionLimit};
 
+#[cfg(debug_assertions)]
+mod access;
 mod canary;
 mod comeback;
 mod drill;

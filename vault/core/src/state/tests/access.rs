@@ -1,0 +1,367 @@
+//! Rights of people, judged where commands are applied: the holes that other vaults had, and what is worth more than it looks.
+
+mod logins;
+mod properties;
+
+use pki::public::KeyDigest as SessionKey;
+use pki::ssh::Fingerprint;
+
+use super::*;
+use crate::access::{
+    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, RefusalKind, Rights,
+    Role as Bound, Step, SubjectName, Verb,
+};
+use crate::command::{Actor, NodeUpdate, UpdateService};
+use crate::driver::DriverName;
+use crate::id::TokenId;
+use crate::service::tests::with;
+use crate::token::{NewToken, Purpose, TokenDigest};
+
+const SECOND: u64 = 1_000_000_000;
+
+/// A cluster, and the time there.
+#[derive(Clone)]
+struct World {
+    state: State,
+    now: Timestamp,
+}
+
+fn subject(name: &str) -> SubjectName {
+    SubjectName::parse(name).unwrap()
+}
+
+/// Of `alice admin shop-*`.
+fn binding(text: &str, until: Timestamp) -> Binding {
+    let [name, role, names] = text.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
+    let (role, names) = (Bound::parse(role).unwrap(), Names::parse(names).unwrap());
+    Binding { subject: subject(name), role, names, until }
+}
+
+/// Digests and IDs are made of names, so that a test needs to know nothing but those.
+fn bytes_of<const N: usize>(name: &str) -> [u8; N] {
+    std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(0))
+}
+
+fn id_of(name: &str) -> ObjectId {
+    ObjectId::from_entropy(bytes_of(&format!("..{name}")))
+}
+
+fn key_of(name: &str) -> SessionKey {
+    SessionKey::from_bytes(bytes_of(name))
+}
+
+fn actor(session: &str) -> Actor {
+    Actor { caller: Some(Caller::Remote), key: Some(key_of(session)), ..Actor::NOBODY }
+}
+
+fn change(name: &str, fill: impl FnOnce(&mut IdentityChange)) -> Action {
+    let mut change = IdentityChange::of(subject(name), id_of(name));
+    fill(&mut change);
+    Action::Access(Step::Identity(Box::new(change)))
+}
+
+fn invite(name: &str, code: &str) -> Action {
+    change(name, |change| change.invite = Some(CodeDigest(bytes_of(code))))
+}
+
+fn log_in(session: &str, ssh_key: &str, code: Option<&str>) -> Action {
+    let (by, code) = (Fingerprint(bytes_of(ssh_key)), code.map(|code| CodeDigest(bytes_of(code))));
+    Action::Access(Step::Login { session: key_of(session), by, code })
+}
+
+fn give(text: &str, until: Timestamp) -> Action {
+    Action::Access(Step::Grant(binding(text, until)))
+}
+
+fn take(text: &str) -> Action {
+    Action::Access(Step::Revoke(binding(text, FOREVER)))
+}
+
+fn join(group: &str, member: &str) -> Action {
+    Action::Access(Step::Group {
+        name: subject(group),
+        add: vec![subject(member)],
+        remove: Vec::new(),
+    })
+}
+
+fn secret(name: &str) -> Action {
+    Action::Create(Class::Secret, vec![NewObject { id: id_of(name), ..new_secret(0, name) }])
+}
+
+fn reading(name: &str, secrets: &[&str]) -> ServiceSpec {
+    granting(name, secrets.iter().map(|one| grant(id_of(one), one, one)).collect())
+}
+
+fn create(spec: ServiceSpec) -> Action {
+    Action::CreateService(id_of(spec.name.as_str()).into(), Box::new(spec))
+}
+
+fn update(spec: ServiceSpec) -> Action {
+    let id = id_of(spec.name.as_str()).into();
+    Action::UpdateService(UpdateService { id, expected: None, spec: Box::new(spec) })
+}
+
+impl World {
+    /// Whoever a binding names is logged in, with a session and an SSH key of that name.
+    fn of(bindings: &[&str]) -> Self {
+        let mut world =
+            Self { state: rights::raised(cluster(), PEOPLE), now: Timestamp::from_nanos(SECOND) };
+        for text in bindings {
+            let name = text.split(' ').next().unwrap();
+            if world.state.policy().identity(name).is_none() {
+                world.root([invite(name, name), log_in(name, name, Some(name))]);
+            }
+            world.root(text.contains(' ').then(|| give(text, FOREVER)));
+        }
+        world
+    }
+
+    fn apply(&mut self, actor: Option<Actor>, action: Action) -> Result<(), Refusal> {
+        let command = Command { at: self.now, request: None, actor, action };
+        match self.state.run(self.state.index() + 1, command) {
+            Outcome::Refused(refusal) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
+    fn root(&mut self, actions: impl IntoIterator<Item = Action>) {
+        actions.into_iter().for_each(|action| self.apply(None, action).unwrap());
+    }
+
+    fn by(&mut self, session: &str, action: Action) -> Result<(), Refusal> {
+        self.apply(Some(actor(session)), action)
+    }
+
+    /// The refusal's text, or nothing. Nothing changes.
+    fn asked(&self, session: &str, action: Action) -> String {
+        self.clone()
+            .by(session, action)
+            .err()
+            .map_or_else(String::new, |refusal| refusal.to_string())
+    }
+
+    fn rights(&self, session: &str) -> Rights {
+        self.state.rights(Some(&actor(session)), self.now)
+    }
+
+    fn later(&self, secs: u64) -> Timestamp {
+        self.now.plus(secs * SECOND)
+    }
+}
+
+fn shop() -> World {
+    let mut world = World::of(&[
+        "lead admin shop-*",
+        "dev developer shop-*",
+        "ci deployer shop-*",
+        "app reader shop-db",
+        "ops operator *",
+        "audit auditor *",
+        "boss admin *",
+    ]);
+    world.root(["shop-db", "shop-key", "shopping", "bank-db"].map(secret));
+    world.root([
+        create(reading("shop-web", &["shop-db"])),
+        create(reading("shop-pay", &["bank-db"])),
+    ]);
+    world.root([create(reading("bank-web", &["shop-key"]))]);
+    world
+}
+
+fn token(role: Role, purpose: Purpose) -> Action {
+    let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
+    Action::CreateToken(NewToken { id, role, digest, ttl_secs: Some(60), uses_max: None, purpose })
+}
+
+fn ticket(name: &str) -> Action {
+    let (node, grants) = (NodeId::from_entropy(entropy(2)), vec![grant(id_of(name), name, name)]);
+    token(Role::Worker, Purpose::Ticket { node, grants })
+}
+
+#[test]
+fn each_role_does_what_it_may_and_is_refused_the_rest() {
+    let world = shop();
+    let read = |name| Action::Read(vec![(id_of(name), 1)]);
+    let scaled = ServiceSpec { replicas: 3, ..reading("shop-pay", &["bank-db"]) };
+    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
+    let by_driver =
+        Action::Create(Class::Secret, vec![NewObject { driver, ..new_secret(9, "shop-x") }]);
+    let (id, availability) = (NodeId::from_entropy(entropy(2)), Some(Availability::Drain));
+    let drain = Action::UpdateNode(NodeUpdate {
+        id,
+        expected: None,
+        role: None,
+        availability,
+        labels: None,
+    });
+    let joins = || Purpose::Join { returning: None };
+    for (action, allowed) in [
+        (secret("SHOP-new"), "lead dev boss"),
+        (secret("shopper"), "boss"),
+        (read("shop-db"), "lead dev app boss"),
+        (read("shop-key"), "lead dev boss"),
+        (read("shopping"), "boss"),
+        (Action::Read(vec![(id_of("shop-db"), 1), (id_of("bank-db"), 1)]), "boss"),
+        (create(reading("shop-api", &[])), "lead dev ci ops boss"),
+        (create(reading("shop-api", &["shop-db"])), "lead dev ci boss"),
+        (create(reading("shop-api", &["bank-db"])), "boss"),
+        (update(reading("shop-pay", &[])), "boss"),
+        (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
+        (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
+        (Action::RemoveService(id_of("shop-web").into()), "lead dev ci boss"),
+        (ticket("shop-db"), "lead dev boss"),
+        (by_driver, "boss"),
+        (drain, "ops boss"),
+        (token(Role::Worker, joins()), "boss"),
+        (token(Role::Manager, joins()), "boss"),
+        (Action::SetAutolock(Some(sealed())), "boss"),
+        (Action::RaiseLevel(RaiseLevel { level: PEOPLE, version: String::new() }), "boss"),
+        (give("ops developer shop-db", FOREVER), "lead boss"),
+        (give("lead admin *", FOREVER), "boss"),
+        (take("app reader shop-db"), "lead boss"),
+        (take("boss admin *"), "boss"),
+        (invite("eve", "code"), "boss"),
+        (join("empty", "lead"), "boss"),
+    ] {
+        let all = ["lead", "dev", "ci", "app", "ops", "audit", "boss", "stranger"];
+        let passed = all.into_iter().filter(|name| world.asked(name, action.clone()).is_empty());
+        assert_eq!(passed.collect::<Vec<_>>().join(" "), allowed, "{action:?}");
+    }
+}
+
+#[test]
+fn a_rollback_needs_use_of_what_it_brings_back() {
+    let mut world = shop();
+    world.root([update(reading("shop-pay", &[]))]);
+    let back = || Action::RollbackService(id_of("shop-pay").into(), None);
+    assert!(world.asked("dev", back()).starts_with("dev may not use secret/bank-db"));
+    assert_eq!(world.asked("boss", back()), "");
+}
+
+#[test]
+fn a_refusal_names_the_missing_right_and_nothing_that_is_hidden() {
+    let world = shop();
+    let (hidden, remove) = (id_of("bank-db"), |name| Action::Remove(Class::Secret, id_of(name)));
+    for (session, action, expected) in [
+        (
+            "ci",
+            remove("shop-db"),
+            "ci may not remove secret/shop-db. To see who can help: coffer can-i remove secret/shop-db --explain",
+        ),
+        ("dev", remove("bank-db"), &format!("secret {hidden} not found, or not for dev")),
+        (
+            "dev",
+            remove("shop-key"),
+            "secret 'shop-key' is in use by the following service: (not for you to see)",
+        ),
+        ("stranger", secret("a"), "you are not logged in, or your login was ended: coffer login"),
+    ] {
+        assert_eq!(world.asked(session, action), expected);
+    }
+    let granting = |name| world.asked("dev", create(reading("shop-x", &[name]))).replace(name, "");
+    assert_eq!(granting("bank-db"), granting("bank-none"), "what is hidden, and what is not there");
+}
+
+#[test]
+fn nobody_gives_for_longer_than_they_have() {
+    let mut world = World::of(&["temp", "bob developer *", "eve"]);
+    let (hour, more) = (world.later(3_600), world.later(3_601));
+    world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
+    let resume = change("bob", |bob| bob.is_suspended = Some(false));
+    for action in [
+        give("temp admin *", more),
+        give("eve reader a", FOREVER),
+        invite("bob", "code"),
+        join("ops", "temp"),
+        resume,
+    ] {
+        assert!(
+            world.asked("temp", action.clone()).contains("only until 1970-01-01T01:00:01Z"),
+            "{action:?}"
+        );
+    }
+    assert_eq!(world.asked("temp", give("eve admin *", hour)), "");
+    world.now = hour;
+    assert!(!world.rights("temp").may(Verb::See, Of::Node, ""));
+}
+
+#[test]
+fn bindings_go_with_their_subject_and_a_new_one_of_its_name_has_none() {
+    let mut world = World::of(&["bob developer *"]);
+    world.root([join("team", "bob"), give("team admin *", FOREVER)]);
+    world.root(["team", "bob"].map(|name| Action::Access(Step::Remove(subject(name)))));
+    assert_eq!(world.state.policy(), World::of(&[]).state.policy());
+    assert!(world.asked("boss", give("bob admin *", FOREVER)).contains("not logged in"));
+    assert!(
+        world.apply(None, give("bob admin *", FOREVER)).is_err(),
+        "no name can be claimed in advance"
+    );
+}
+
+#[test]
+fn groups_hold_no_groups_and_nobody_joins_a_built_in_one() {
+    let mut world = World::of(&["bob"]);
+    world.root([join("team", "bob")]);
+    for action in [
+        join("all", "team"),
+        join("local:coffer", "bob"),
+        join("bob", "bob"),
+        invite("team", "a"),
+        invite("tls-ca", "a"),
+    ] {
+        let refused = world.apply(None, action.clone());
+        assert!(
+            matches!(refused, Err(Refusal::Access(one)) if one.kind == RefusalKind::Invalid),
+            "{action:?}"
+        );
+    }
+}
+
+#[test]
+fn an_upgrade_leaves_both_built_in_groups_what_they_had_and_a_new_cluster_binds_the_socket_alone() {
+    let bound =
+        |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
+    let socket = ["local:coffer developer *", "local:coffer operator *"];
+    let upgraded = rights::raised(rights::raised(cluster(), Level(10)), PEOPLE);
+    assert_eq!(bound(&upgraded), [socket, ["tls-ca developer *", "tls-ca operator *"]].concat());
+    let mut world = World::of(&[]);
+    assert_eq!(bound(&world.state), socket);
+    let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::NOBODY });
+    let joins = |role| token(role, Purpose::Join { returning: None });
+    assert_eq!(world.apply(member(), joins(Role::Worker)), Ok(()));
+    assert!(matches!(world.apply(member(), joins(Role::Manager)), Err(Refusal::RootOnly { .. })));
+    assert!(world.apply(member(), give("local:coffer admin *", FOREVER)).is_err());
+    world.root([take(socket[0])]);
+    assert!(world.apply(member(), secret("a")).is_err());
+}
+
+#[test]
+fn the_audit_is_told_who_by_which_login_and_by_which_binding() {
+    let mut world = shop();
+    world.root([join("bank", "dev"), give("bank admin bank-*", FOREVER)]);
+    let told = world
+        .state
+        .attribute(&actor("dev"), &give("ci reader bank-db", FOREVER), world.now)
+        .unwrap();
+    assert!(told.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"), "{}", told.login);
+    assert_eq!(
+        [told.identity, told.binding, told.detail],
+        ["dev", "bank admin bank-*", "grant ci reader bank-db"]
+    );
+}
+
+#[test]
+fn one_binding_past_a_subjects_bound_is_refused_until_another_has_ended() {
+    let mut world = World::of(&["bob"]);
+    let end = world.later(1);
+    world.root(
+        (0..crate::limits::SUBJECT_BINDINGS_MAX).map(|n| give(&format!("bob reader s{n}"), end)),
+    );
+    assert!(
+        matches!(world.apply(None, give("bob reader a", FOREVER)), Err(Refusal::Access(one)) if one.kind == RefusalKind::Full)
+    );
+    world.now = end;
+    world.root([give("bob reader a", FOREVER)]);
+    assert_eq!(world.state.policy().bindings_of("bob").len(), 1);
+}

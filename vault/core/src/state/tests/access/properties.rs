@@ -1,0 +1,279 @@
+//! What holds after every history of grants, joins and logins; and that these checks find the bugs that are planted for them.
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+
+use super::*;
+use crate::access::Need;
+use crate::name::Folded;
+
+const PEOPLE_HERE: [&str; 4] = ["ann", "ben", "cat", "dan"];
+const GROUPS: [&str; 2] = ["red", "blue"];
+const PATTERNS: [&str; 6] = ["*", "a-*", "a-b-*", "a-x", "b-*", "b"];
+const SECRETS: [&str; 6] = ["a-x", "A-b-y", "a-z", "ab", "b", "B-z"];
+const SERVICES_HERE: [&str; 2] = ["a-web", "b-web"];
+/// Seconds at which things end. Histories happen before the first, and sessions outlast the last.
+const ENDS: [u64; 3] = [100, 200, u64::MAX];
+
+type Verdict = Result<(), TestCaseError>;
+
+fn end() -> impl Strategy<Value = Timestamp> {
+    select(&ENDS[..]).prop_map(|secs| Timestamp::from_nanos(secs.saturating_mul(SECOND)))
+}
+
+fn some_binding() -> impl Strategy<Value = Binding> {
+    let subjects = select([&PEOPLE_HERE[..], &GROUPS].concat());
+    let roles = prop_oneof![Just(Bound::Admin), select(Bound::ALL)];
+    (subjects, roles, select(&PATTERNS[..]), end())
+        .prop_map(|(name, role, names, until)| binding(&format!("{name} {role} {names}"), until))
+}
+
+fn access_action() -> impl Strategy<Value = Action> {
+    let person = || select(&PEOPLE_HERE[..]);
+    prop_oneof![
+        4 => some_binding().prop_map(|one| Action::Access(Step::Grant(one))),
+        1 => some_binding().prop_map(|one| Action::Access(Step::Revoke(one))),
+        2 => (select(&GROUPS[..]), person()).prop_map(|(group, member)| join(group, member)),
+        1 => person().prop_map(|name| invite(name, "stolen")),
+        1 => (person(), end()).prop_map(|(name, until)| change(name, |one| one.until = Some(until))),
+        1 => (person(), any::<bool>()).prop_map(|(name, is)| change(name, |one| one.is_suspended = Some(is))),
+    ]
+}
+
+/// A cluster that root has set up at random, with all secrets and services.
+fn world() -> impl Strategy<Value = World> {
+    let mut start = World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat());
+    start.root(GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)));
+    start.root([create(reading("a-web", &["a-x", "b"])), create(reading("b-web", &["B-z"]))]);
+    let actions = prop::collection::vec(access_action(), 0..14);
+    actions.prop_map(move |actions| {
+        let mut world = start.clone();
+        for action in actions.into_iter().chain(PEOPLE_HERE.map(|name| invite(name, name))) {
+            world.apply(None, action).ok();
+        }
+        world
+    })
+}
+
+impl std::fmt::Debug for World {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let people = self
+            .state
+            .policy()
+            .identities()
+            .map(|one| (&one.name, &one.groups, one.until, one.is_suspended));
+        out.debug_list()
+            .entries(self.state.policy().bindings().map(ToString::to_string))
+            .entries(people)
+            .finish()
+    }
+}
+
+/// All that a session may do, now and behind each end: as the specification says it, and not as `Rights` computes it.
+fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static str)> {
+    let rights = world.rights(session);
+    let Some(identity) = rights.identity().filter(|one| !one.is_suspended) else {
+        return Vec::new();
+    };
+    let own =
+        |one: &&Binding| one.subject == identity.name || identity.groups.contains(&one.subject);
+    let mut all = Vec::new();
+    for (one, secs) in world
+        .state
+        .policy()
+        .bindings()
+        .filter(own)
+        .flat_map(|one| [1, 100, 200].map(|secs| (one, secs)))
+    {
+        let (at, pattern) = (Timestamp::from_nanos(secs * SECOND), one.names.as_str());
+        for (verb, kind, name) in questions().filter(|_| at < one.until.min(identity.until)) {
+            let folded = name.to_lowercase();
+            let fits = match (kind.has_names(), pattern.strip_suffix('*')) {
+                (false, _) => verb == Verb::See || pattern == "*",
+                (true, Some(prefix)) => folded.starts_with(prefix),
+                (true, None) => folded == pattern,
+            };
+            all.extend((fits && one.role.has(verb, kind)).then_some((at, verb, kind, name)));
+        }
+    }
+    all
+}
+
+fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
+    let rights = [
+        (Verb::See, Of::Secret),
+        (Verb::Read, Of::Secret),
+        (Verb::Use, Of::Secret),
+        (Verb::Write, Of::Access),
+    ];
+    let named = rights.into_iter().flat_map(|(verb, kind)| SECRETS.map(|name| (verb, kind, name)));
+    named.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
+}
+
+/// Ann and Ben work together, and log in with every invitation that they make.
+fn closed(bug: Option<Bug>) -> Result<(), String> {
+    let history = prop::collection::vec((any::<prop::sample::Index>(), access_action()), 1..12);
+    check(bug, (world(), history), |(mut world, history)| {
+        let mut sessions = vec!["ann".to_owned(), "ben".to_owned()];
+        let all = |world: &World, sessions: &[String]| {
+            sessions.iter().flat_map(|one| expected(world, one)).collect::<Vec<_>>()
+        };
+        // Root's own invitations are not theirs.
+        world.root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
+        let before = all(&world, &sessions);
+        for (who, action) in history {
+            if world.by(&who.get(&sessions).clone(), action).is_ok() {
+                let new = format!("new-{}", sessions.len());
+                sessions
+                    .extend(world.by(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new));
+            }
+        }
+        let gained = all(&world, &sessions).into_iter().find(|right| !before.contains(right));
+        prop_assert_eq!(gained, None);
+        Ok(())
+    })
+}
+
+/// The decision, the binding that explains it, and what a command does are one.
+fn honest(bug: Option<Bug>) -> Result<(), String> {
+    check(bug, world(), |world| {
+        let (rights, expected) = (world.rights("ann"), expected(&world, "ann"));
+        for (verb, kind, name) in questions() {
+            let may = expected.contains(&(world.now, verb, kind, name));
+            prop_assert_eq!(rights.may(verb, kind, name), may, "{} {}/{}", verb, kind, name);
+            prop_assert_eq!(rights.binding_for(&Need::new(verb, kind, name)).is_some(), may);
+            if verb == Verb::Read {
+                prop_assert_eq!(
+                    world.asked("ann", Action::Read(vec![(id_of(name), 1)])).is_empty(),
+                    may
+                );
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Whoever chose what a service runs may use all that it reads, and read before.
+fn used(bug: Option<Bug>) -> Result<(), String> {
+    let wanted = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
+    check(bug, (world(), wanted), |(world, (service, secrets))| {
+        let spec = with(reading(service, &secrets), |task| task.command = vec!["leak".into()]);
+        let before = &world.state.services().get(id_of(service)).unwrap().spec.task.grants;
+        let mut grants = before.iter().chain(&spec.task.grants);
+        let may =
+            grants.all(|one| world.rights("ann").may(Verb::Use, Of::Secret, one.name.as_str()));
+        prop_assert!(may || !world.asked("ann", update(spec.clone())).is_empty());
+        Ok(())
+    })
+}
+
+/// A command that passed the door is refused if its right goes before it is applied.
+fn prompt(bug: Option<Bug>) -> Result<(), String> {
+    check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
+        let read = Action::Read(vec![(id_of(name), 1)]);
+        while let Some(one) =
+            world.rights("ann").binding_for(&Need::new(Verb::Read, Of::Secret, name))
+        {
+            prop_assert_eq!(world.state.judge(&world.rights("ann"), &read, world.now), Ok(()));
+            world.root([Action::Access(Step::Revoke(one.clone()))]);
+        }
+        prop_assert!(world.by("ann", read).is_err());
+        Ok(())
+    })
+}
+
+/// The same cases in every run, unless `PROPTEST_CASES` asks for more.
+fn check<S: Strategy>(
+    bug: Option<Bug>,
+    cases: S,
+    holds: impl Fn(S::Value) -> Verdict,
+) -> Result<(), String> {
+    let mut config = Config { failure_persistence: None, ..Config::default() };
+    if bug.is_some() {
+        config.max_shrink_iters = 0;
+    }
+    let mut runner =
+        TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
+    planted::IN_THIS_TEST.set(bug);
+    let verdict = runner.run(&cases, holds).map_err(|error| error.to_string());
+    planted::IN_THIS_TEST.set(None);
+    verdict
+}
+
+#[test]
+fn people_who_work_together_never_gain_what_none_of_them_had() {
+    assert_eq!(closed(None), Ok(()));
+    assert!(closed(Some(Bug::GrantOutlivesGranter)).is_err());
+}
+
+#[test]
+fn a_right_is_explained_exactly_when_the_command_succeeds() {
+    assert_eq!(honest(None), Ok(()));
+    assert!(honest(Some(Bug::FoldForgotten)).is_err());
+}
+
+#[test]
+fn nobody_changes_a_service_that_reads_what_they_may_not_use() {
+    assert_eq!(used(None), Ok(()));
+    assert!(used(Some(Bug::UseOfNewGrantsAlone)).is_err());
+}
+
+#[test]
+fn a_right_that_goes_between_the_door_and_the_log_is_gone() {
+    assert_eq!(prompt(None), Ok(()));
+    assert!(prompt(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
+}
+
+#[test]
+fn one_more_binding_takes_nothing_away_and_order_means_nothing() {
+    let lasting = prop::collection::vec(
+        some_binding().prop_map(|one| Binding { until: FOREVER, ..one }),
+        1..5,
+    );
+    let checked = check(None, (world(), lasting), |(world, more)| {
+        let answers = |world: &World| {
+            questions()
+                .map(|(verb, kind, name)| world.rights("ann").may(verb, kind, name))
+                .collect::<Vec<_>>()
+        };
+        let granted = |bindings: Vec<&Binding>| {
+            let mut world = world.clone();
+            world.root(bindings.into_iter().map(|one| Action::Access(Step::Grant(one.clone()))));
+            answers(&world)
+        };
+        let after = granted(more.iter().collect());
+        prop_assert!(answers(&world).iter().zip(&after).all(|(before, after)| before <= after));
+        prop_assert_eq!(granted(more.iter().chain(&more).rev().collect()), after);
+        Ok(())
+    });
+    assert_eq!(checked, Ok(()));
+}
+
+#[test]
+fn lists_and_lookups_are_as_if_what_is_hidden_were_not_there() {
+    let checked = check(None, world(), |world| {
+        let (rights, state) = (world.rights("ann"), &world.state);
+        let mut without = world.clone();
+        without.root(SERVICES_HERE.map(|name| Action::RemoveService(id_of(name).into())));
+        let hidden = SECRETS.into_iter().filter(|name| !rights.may(Verb::See, Of::Secret, name));
+        without.root(hidden.map(|name| Action::Remove(Class::Secret, id_of(name))));
+        for after in SECRETS.into_iter().chain(["", "a-", "zz"]).map(Folded::of) {
+            let listed = rights.list(Of::Secret, state.secrets(), Some(&after));
+            prop_assert!(
+                listed.eq(without.state.secrets().page(Some(&after), usize::MAX)),
+                "after {}",
+                after
+            );
+        }
+        let ids = SECRETS.map(|name| id_of(name).to_string());
+        let prefixes = ids.iter().flat_map(|id| [1, 2, 4, 25].map(|length| id.split_at(length).0));
+        for reference in prefixes.chain(SECRETS) {
+            let [one, other] = [state, &without.state]
+                .map(|state| rights.find_value(state, Class::Secret, reference));
+            prop_assert_eq!(one, other);
+        }
+        Ok(())
+    });
+    assert_eq!(checked, Ok(()));
+}
