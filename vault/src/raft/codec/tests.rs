@@ -1,5 +1,6 @@
 //! Every command and object: reads as it was written, and is written as it always was.
 
+mod access;
 mod bounds;
 mod caller;
 mod cluster;
