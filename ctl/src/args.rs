@@ -9,6 +9,7 @@ mod duration;
 mod external;
 mod import;
 mod moment;
+mod reading;
 mod refused;
 mod root;
 mod service;
@@ -57,6 +58,10 @@ pub(crate) use import::ImportArgs;
 pub(crate) use import::ImportCommand;
 pub(crate) use import::ImportDockerArgs;
 pub(crate) use import::ImportVaultArgs;
+pub(crate) use reading::ExecArgs;
+pub(crate) use reading::ExportArgs;
+pub(crate) use reading::ReadSecretArgs;
+pub(crate) use reading::SecretCommand;
 pub(crate) use root::RootArgs;
 pub(crate) use service::CreateServiceArgs;
 pub(crate) use service::LogsArgs;
@@ -109,15 +114,19 @@ pub(crate) enum Command {
     /// Manage the swarm: the cluster of this node
     #[command(subcommand)]
     Swarm(SwarmCommand),
-    /// Manage secrets: values that tasks read, and that no command shows
+    /// Manage secrets: values for tasks, and for people with the right to read them
     #[command(subcommand)]
-    Secret(ValueCommand),
+    Secret(SecretCommand),
     /// Manage configs: the same for values that are no secret
     #[command(subcommand)]
     Config(ValueCommand),
     /// Import secrets from .env files, directories, Docker Swarm, Vault and OpenBao
     #[command(subcommand)]
     Import(ImportCommand),
+    /// Write secrets to an encrypted archive
+    Export(ExportArgs),
+    /// Run a command on this machine with secrets in its environment
+    Exec(ExecArgs),
     /// Manage nodes
     #[command(subcommand)]
     Node(NodeCommand),

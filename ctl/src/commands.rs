@@ -9,12 +9,14 @@ pub(crate) mod dev;
 pub(crate) mod doctor;
 mod each;
 pub(crate) mod events;
+mod export;
 mod import;
 pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod logs;
 mod man;
 pub(crate) mod node;
+mod read;
 pub(crate) mod root;
 pub(crate) mod run;
 pub(crate) mod service;
@@ -32,6 +34,7 @@ use crate::args::Cli;
 use crate::args::Command;
 use crate::args::JoinTokenArgs;
 use crate::args::NodeCommand;
+use crate::args::SecretCommand;
 use crate::args::ServiceCommand;
 use crate::args::SwarmCommand;
 use crate::commands::tasks::Of;
@@ -46,7 +49,12 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     let host = || Host::parse(&cli.host);
     match cli.command {
         Command::Swarm(command) => swarm_command(&host()?, command).await,
-        Command::Secret(command) => versioned::run(&host()?, Class::Secret, command).await,
+        Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
+        Command::Secret(SecretCommand::Shared(command)) => {
+            Box::pin(versioned::run(&host()?, Class::Secret, command)).await
+        }
+        Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
+        Command::Exec(args) => read::exec(&host()?, args).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,

@@ -78,6 +78,9 @@ pub(crate) const IMPORT_MAX: usize = 100_000;
 /// Bytes of one compose file: as much as the values that one request takes.
 pub(crate) const COMPOSE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
+/// Secrets that are asked for in one request: each is named in an entry of the log, and an answer may hold fewer.
+pub(crate) const READ_BATCH_MAX: usize = 256;
+
 /// Bytes of one value at most.
 pub(crate) fn value_bytes_max(class: Class) -> usize {
     match class {

@@ -25,6 +25,7 @@ mod objects;
 mod out;
 mod password;
 mod plaintext;
+mod private_file;
 mod prompt;
 mod signals;
 mod table;

@@ -3,9 +3,11 @@
 
 use std::fmt;
 use std::fmt::Display;
+use std::fs::File;
 use std::io;
 use std::io::IsTerminal;
 use std::io::Write;
+use std::os::fd::AsFd as _;
 use std::thread;
 
 use pki::client::is_shown;
@@ -59,6 +61,11 @@ pub(crate) fn text(text: impl Display) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     write(&mut stdout, text)?;
     stdout.flush()
+}
+
+/// Standard output past the buffer of the standard library, which nobody would wipe. Not for a terminal.
+pub(crate) fn unbuffered() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
 
 /// Writes a line of a task's log, to standard output or standard error.

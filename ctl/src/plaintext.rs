@@ -1,4 +1,5 @@
-//! A value on its way in: from a file, standard input or a prompt into one buffer that is wiped.
+//! A value on its way in: from a file, standard input or a prompt into one buffer that is wiped. One that is read from
+//! the cluster is kept in the same way.
 //!
 //! It is never taken from the command line. A config's value is no secret, but goes the same way.
 
@@ -92,6 +93,16 @@ impl Plaintext {
             length if length > value_bytes_max(class) => Err(ReadError::TooLarge(class)),
             _ => Ok(Self(bytes)),
         }
+    }
+
+    /// Takes over the buffer that an answer was decoded into.
+    pub(crate) fn received(bytes: Vec<u8>) -> Self {
+        Self(Zeroizing::new(bytes))
+    }
+
+    /// The bytes, for whoever asked to read them.
+    pub(crate) fn expose(&self) -> &[u8] {
+        &self.0
     }
 
     /// How long the value is.

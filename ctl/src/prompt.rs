@@ -28,7 +28,7 @@ pub(crate) enum PromptError {
     Terminal(String),
 }
 
-/// Asks twice: a stored value cannot be read back, so a slip of the finger would go unseen.
+/// Asks twice: what is typed is not shown, so a slip of the finger would go unseen.
 pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     let quiet = QuietTerminal::enter()?;
     let first = ask(&quiet, &format!("Value of secret {secret} (not shown): "))?;

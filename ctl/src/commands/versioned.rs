@@ -1,6 +1,6 @@
 //! `coffer secret` and `coffer config`: the same verbs over objects with versions.
 //!
-//! The two differ by their class alone. No verb shows a secret's value.
+//! The two differ by their class alone. `secret read` is not here: no config needs it.
 
 mod change;
 pub(crate) mod confirm;

@@ -5,6 +5,7 @@ mod doctor;
 mod fake;
 mod import;
 mod nodes;
+mod reading;
 mod refusals;
 mod streams;
 mod support;

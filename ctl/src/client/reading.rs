@@ -1,0 +1,47 @@
+//! Values of secrets on their way out of the cluster. Each is in a buffer that is wiped as soon as its answer is decoded.
+
+use proto::v1;
+use proto::v1::secrets_client::SecretsClient;
+
+use super::CallError;
+use super::Client;
+use super::not_understood;
+use crate::limits::READ_BATCH_MAX;
+use crate::plaintext::Plaintext;
+use vault_core::name::SecretName;
+
+/// One version of a secret, in the clear.
+pub(crate) struct ReadSecret {
+    /// Checked: it may become the name of a file.
+    pub(crate) name: SecretName,
+    pub(crate) value: Plaintext,
+}
+
+impl Client {
+    /// The first of these, one at least, as many as one answer holds. Each is `NAME` or `NAME@VERSION`.
+    pub(crate) async fn read_first(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+        let one = |typed: &String| {
+            let (reference, version) = typed.split_once('@').unwrap_or((typed, ""));
+            v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
+        };
+        let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
+        let (asked, mut secrets) = (values.len(), SecretsClient::new(self.channel.clone()));
+        let answer = self.ask(secrets.read(v1::ReadValuesRequest { values })).await?;
+        let wiped = |wire: v1::PlainValue| (wire.name, Plaintext::received(wire.value));
+        let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
+        if !(1..=asked).contains(&all.len()) {
+            return Err(not_understood(format!("it has {} values for {asked} secrets", all.len())));
+        }
+        let checked = all.into_iter().map(|(name, value)| {
+            let name = SecretName::parse(&name).map_err(|_| not_understood("a name is invalid"))?;
+            Ok(ReadSecret { name, value })
+        });
+        checked.collect()
+    }
+
+    /// One secret: `NAME` or `NAME@VERSION`.
+    pub(crate) async fn read_secret(&self, typed: &str) -> Result<ReadSecret, CallError> {
+        let read = self.read_first(&[typed.to_owned()]).await?.pop();
+        Ok(read.expect("an answer has one value at least"))
+    }
+}

@@ -1,0 +1,110 @@
+//! `coffer export`: values as a tar archive, sealed with age on this machine. Nothing is written before it is sealed.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::fs::File;
+use std::io;
+use std::io::IsTerminal as _;
+use std::io::Write;
+
+use age::Encryptor;
+use age::Recipient;
+use age::x25519;
+use vault_core::versioned::Class;
+
+use crate::args::ExportArgs;
+use crate::client::Client;
+use crate::client::ReadSecret;
+use crate::clock;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human::NS_PER_SEC;
+use crate::out;
+use crate::private_file;
+
+/// Everything in an archive fills whole blocks, and two empty ones end it.
+const BLOCK_BYTES: usize = 512;
+
+/// Why nothing is exported.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ExportError {
+    /// It is not repeated: it may be a private key.
+    #[error(
+        "recipient {0} is no public key of age (age1...): 'age-keygen' and 'coffer backup keygen' make one"
+    )]
+    Recipient(usize),
+    #[error("an export is not text: name a file with -o FILE, or send standard output to one")]
+    Terminal,
+    #[error("there is no secret to export: 'coffer secret ls' lists those that you may see")]
+    Nothing,
+    #[error("secret {0} is named twice")]
+    Twice(String),
+}
+
+/// Exports all of them, or leaves no file.
+pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
+    let parse = |(number, text): (usize, &String)| {
+        text.trim().parse::<x25519::Recipient>().map_err(|_| ExportError::Recipient(number))
+    };
+    let recipients = (1..).zip(&args.recipients).map(parse).collect::<Result<Vec<_>, _>>()?;
+    if args.output.is_none() && io::stdout().is_terminal() {
+        return Err(ExportError::Terminal.into());
+    }
+    let client = Client::connect(host).await?;
+    let mut names = args.names;
+    if names.is_empty() {
+        let listed = client.list_secrets(Class::Secret, args.filters).await?;
+        names = listed.into_iter().map(|secret| secret.name).collect();
+    }
+    if names.is_empty() {
+        return Err(ExportError::Nothing.into());
+    }
+    let Some(path) = &args.output else {
+        return seal(&client, &names, &recipients, &out::unbuffered()?).await;
+    };
+    let file = private_file::create(path)?;
+    let sealed = seal(&client, &names, &recipients, &file).await;
+    sealed.and_then(|()| Ok(file.sync_all()?)).inspect_err(|_| drop(fs::remove_file(path)))?;
+    let plural = if names.len() == 1 { "" } else { "s" };
+    Ok(out::line(format_args!("Exported {} secret{plural} to {}.", names.len(), path.display()))?)
+}
+
+/// An archive that is cut short lacks its last seal, and age says so when it is opened.
+async fn seal(
+    client: &Client,
+    names: &[String],
+    recipients: &[x25519::Recipient],
+    file: &File,
+) -> Result<(), Failure> {
+    let recipients = recipients.iter().map(|one| -> &dyn Recipient { one });
+    let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
+    let mut done = BTreeSet::new();
+    while let Some(rest) = names.get(done.len()..).filter(|rest| !rest.is_empty()) {
+        for read in client.read_first(rest).await? {
+            if !done.insert(read.name.folded()) {
+                return Err(ExportError::Twice(read.name.as_str().to_owned()).into());
+            }
+            append(&mut archive, &read)?;
+        }
+    }
+    archive.write_all(&[0; 2 * BLOCK_BYTES])?;
+    archive.finish()?;
+    Ok(())
+}
+
+/// Not by `tar::Builder`: it would end an archive that failed as if it were whole, and copy values through a buffer of its own.
+fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
+    let value = read.value.expose();
+    let mut header = tar::Header::new_ustar();
+    header.set_path(read.name.as_str())?;
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_size(u64::try_from(value.len()).map_err(io::Error::other)?);
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(u64::try_from(clock::now_ns() / NS_PER_SEC).unwrap_or(0));
+    header.set_cksum();
+    archive.write_all(header.as_bytes())?;
+    archive.write_all(value)?;
+    archive.write_all(&vec![0; value.len().next_multiple_of(BLOCK_BYTES) - value.len()])
+}

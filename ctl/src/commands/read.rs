@@ -1,0 +1,84 @@
+//! `coffer secret read` and `coffer exec`: values for a pipe, a file or a command of this machine.
+
+use std::ffi::OsStr;
+use std::io;
+use std::io::IsTerminal as _;
+use std::io::Write as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use crate::args::ExecArgs;
+use crate::args::ReadSecretArgs;
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human::os_error;
+use crate::out;
+use crate::private_file;
+
+/// As shells have them.
+const CODE_CANNOT_RUN: u8 = 126;
+const CODE_NOT_FOUND: u8 = 127;
+
+/// Why a value is not handed on.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum HandOnError {
+    #[error(
+        "a secret is not shown on a terminal unless you add --show; or send it to a pipe, or to a file with -o FILE"
+    )]
+    Terminal,
+    #[error("the value of {0} is not text: write it to a file with -o FILE")]
+    NotText(String),
+    #[error("the variable {0} is given twice")]
+    Twice(String),
+    #[error(
+        "the value of {0} has a zero byte, which no variable can hold: use 'coffer secret read {0} -o FILE'"
+    )]
+    ZeroByte(String),
+}
+
+/// Writes one value as it is. What would be refused here is not read, and so is not in the audit.
+pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failure> {
+    let is_screen = args.output.is_none() && io::stdout().is_terminal();
+    if is_screen && !args.show {
+        return Err(HandOnError::Terminal.into());
+    }
+    let read = Client::connect(host).await?.read_secret(&args.secret).await?;
+    let value = read.value.expose();
+    match &args.output {
+        Some(file) => Ok(private_file::replace(file, value)?),
+        None if is_screen => {
+            let text =
+                str::from_utf8(value).map_err(|_| HandOnError::NotText(args.secret.clone()))?;
+            Ok(out::line(text.strip_suffix('\n').unwrap_or(text))?)
+        }
+        None => Ok(out::unbuffered()?.write_all(value)?),
+    }
+}
+
+/// Becomes the command, with values in its environment. Returns only if that fails.
+pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
+    let (variables, secrets): (Vec<_>, Vec<_>) = args.variables.into_iter().unzip();
+    let is_twice = |one| variables.iter().filter(|other| *other == one).count() > 1;
+    if let Some(twice) = variables.iter().find(|one| is_twice(*one)) {
+        return Err(HandOnError::Twice(twice.as_str().to_owned()).into());
+    }
+    let (client, mut values) = (Client::connect(host).await?, Vec::new());
+    while let Some(rest) = secrets.get(values.len()..).filter(|rest| !rest.is_empty()) {
+        values.extend(client.read_first(rest).await?);
+    }
+    if let Some(read) = values.iter().find(|read| read.value.expose().contains(&0)) {
+        return Err(HandOnError::ZeroByte(read.name.as_str().to_owned()).into());
+    }
+    let (program, words) = args.command.split_first().expect("a command is required");
+    let mut command = Command::new(program);
+    for (variable, read) in variables.iter().zip(&values) {
+        command.env(variable.as_str(), OsStr::from_bytes(read.value.expose()));
+    }
+    let error = command.args(words).exec();
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let failure =
+        Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
+    Err(failure.with_code(if is_missing { CODE_NOT_FOUND } else { CODE_CANNOT_RUN }))
+}

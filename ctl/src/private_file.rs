@@ -1,0 +1,42 @@
+//! Files and directories for their owner alone. Nothing is written through a link, or into a file that somebody else has open.
+
+use std::fs;
+use std::fs::File;
+use std::io;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::path::PathBuf;
+
+use crate::human::os_error;
+
+/// A file or directory that was not written.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot write {}: {reason}", .path.display())]
+pub(crate) struct WriteError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl WriteError {
+    pub(crate) fn new(path: &Path, error: &io::Error) -> Self {
+        Self { path: path.to_owned(), reason: os_error(error) }
+    }
+}
+
+/// Makes a file that is not there yet.
+pub(crate) fn create(path: &Path) -> Result<File, WriteError> {
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+    file.map_err(|error| WriteError::new(path, &error))
+}
+
+/// Puts a new file in the place of a regular one. Links and devices are refused.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
+    let failed = |error: io::Error| WriteError::new(path, &error);
+    match path.symlink_metadata() {
+        Ok(found) if found.is_file() => fs::remove_file(path).map_err(failed)?,
+        Ok(_) => return Err(failed(io::Error::other("it is not a regular file"))),
+        Err(_) => {}
+    }
+    create(path)?.write_all(bytes).map_err(failed)
+}

@@ -1,0 +1,127 @@
+//! Values on their way out, against the fake daemon: `secret read`, `secret edit`, `exec` and `export`.
+
+use std::fs;
+use std::io::Read as _;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use crate::fake::Fake;
+use crate::support::Run;
+use crate::support::Scratch;
+use crate::support::run;
+use crate::verbs::failed;
+use crate::verbs::printed;
+
+/// A daemon with these secrets.
+fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {
+    let fake = Fake::start();
+    for (name, value) in secrets {
+        fake.said(&["secret", "create", name, "-"], value);
+    }
+    fake
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).expect("it is there").permissions().mode() & 0o777
+}
+
+#[test]
+fn a_value_is_read_as_it_is_to_a_pipe_or_a_private_file() {
+    let (fake, scratch) = (fake_with(&[("a", b"one")]), Scratch::new());
+    fake.said(&["secret", "rotate", "a", "-"], b"two\0");
+    assert_eq!(fake.said(&["secret", "read", "a"], b""), "two\0");
+    let file = scratch.file("open", b"a longer text that everybody may read");
+    fake.said(&["secret", "read", "a@previous", "-o", file.to_str().unwrap()], b"");
+    assert_eq!((fs::read(&file).unwrap(), mode(&file)), (b"one".to_vec(), 0o600));
+    let link = scratch.path("link");
+    symlink(&file, &link).unwrap();
+    let refused = format!("cannot write {}: it is not a regular file\n", link.display());
+    let run = fake.run(&["secret", "read", "a", "-o", link.to_str().unwrap()], b"");
+    assert_eq!(run, failed("", &refused));
+}
+
+#[test]
+fn a_value_is_shown_on_a_terminal_only_when_asked_twice() {
+    if Command::new("script").arg("--version").output().is_err() {
+        let text = "SKIPPED: a_value_is_shown_on_a_terminal_only_when_asked_twice: needs script";
+        writeln!(std::io::stderr(), "{text}").ok();
+        return;
+    }
+    let fake = fake_with(&[("a", b"horse\x1b[2J")]);
+    let screen = |flag: &str| {
+        let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
+        let line = format!("'{coffer}' -H 'unix://{}' secret read a {flag}", socket.display());
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]);
+        run(script, b"").stdout
+    };
+    assert!(screen("").starts_with("a secret is not shown on a terminal unless you add --show"));
+    assert_eq!(screen("--show"), "horse [2J\r\n");
+}
+
+#[test]
+fn a_command_finds_values_in_its_environment_and_its_exit_code_is_its_own() {
+    let fake = fake_with(&[("a", b"1"), ("b", b"2 2"), ("c", b"3"), ("zero", b"\0")]);
+    let exec = |line: &str, script: &str| {
+        fake.run(&[line.split(' ').collect(), vec![script]].concat(), b"")
+    };
+    let all = "exec --secret A=a --secret B=b@1 --secret C=c -- sh -c";
+    let ended = Run { code: Some(7), ..printed("1,2 2,3\n") };
+    assert_eq!(exec(all, "echo \"$A,$B,$C\"; exit 7"), ended);
+    for (line, code, text) in [
+        ("exec --secret A=a --", 127, "cannot run /nowhere: no such file"),
+        ("exec --secret A=a --secret A=b --", 1, "the variable A is given twice"),
+        ("exec --secret A=zero --", 1, "the value of zero has a zero byte"),
+        ("exec --secret A=none --", 1, "secret none not found"),
+        ("exec --secret a --", 125, "expected VARIABLE=SECRET"),
+        ("exec --secret A=a@ --", 125, "expected SECRET or SECRET@VERSION"),
+    ] {
+        let run = exec(line, "/nowhere");
+        assert!(run.code == Some(code) && run.stderr.contains(text), "{line}: {run:?}");
+    }
+}
+
+#[test]
+fn an_export_opens_with_age_and_tar_and_is_imported_again() {
+    let large = vec![7; 70_000];
+    let values: [(&str, &[u8]); 3] = [("s-a", b"1"), ("s-b", &[0xff; 512]), ("s-c", &large)];
+    let (fake, scratch) = (fake_with(&values), Scratch::new());
+    fake.said(&["secret", "create", "other", "-"], b"x");
+    let (identity, file) = (age::x25519::Identity::generate(), scratch.path("export"));
+    let (recipient, path) = (identity.to_public().to_string(), file.to_str().unwrap());
+    let said = fake.said(&["export", "-r", &recipient, "-o", path, "-f", "name=s-"], b"");
+    assert_eq!((said, mode(&file)), (format!("Exported 3 secrets to {path}.\n"), 0o600));
+    let sealed = age::Decryptor::new(fs::File::open(&file).unwrap()).unwrap();
+    let (mut archive, key): (_, &dyn age::Identity) = (Vec::new(), &identity);
+    sealed.decrypt([key].into_iter()).unwrap().read_to_end(&mut archive).unwrap();
+    let (folder, mut tar) = (scratch.path("opened"), Command::new("tar"));
+    fs::create_dir(&folder).unwrap();
+    tar.arg("-xC").arg(&folder);
+    assert_eq!(run(tar, &archive), printed(""));
+    let other = Fake::start();
+    other.said(&["import", "dir", folder.to_str().unwrap()], b"");
+    let kept = other.kept();
+    let imported = kept.secrets.iter().map(|(name, one)| (name.as_str(), &one.values[&1][..]));
+    assert!(imported.eq(values));
+}
+
+#[test]
+fn an_export_that_fails_leaves_no_file_and_replaces_none() {
+    let (fake, scratch) = (fake_with(&[("a", b"1"), ("b", b"2")]), Scratch::new());
+    let recipient = age::x25519::Identity::generate().to_public().to_string();
+    let (new, old) = (scratch.path("new"), scratch.file("old", b"old"));
+    for (recipient, file, names, text) in [
+        (recipient.as_str(), &new, &["a", "b", "none"][..], "secret none not found"),
+        (&recipient, &new, &["a", "A"], "secret a is named twice"),
+        (&recipient, &old, &[], "file exists"),
+        ("AGE-SECRET-KEY-1X", &new, &[], "recipient 1 is no public key of age"),
+    ] {
+        let export = ["export", "-r", recipient, "-o", file.to_str().unwrap()];
+        let run = fake.run(&[&export, names].concat(), b"");
+        assert!(run.code == Some(1) && run.stderr.contains(text), "{text}: {run:?}");
+        assert!(!new.exists() && fs::read(&old).unwrap() == b"old", "{text}");
+    }
+}
