@@ -8,6 +8,7 @@ mod container_values;
 mod duration;
 mod external;
 mod import;
+mod login;
 mod moment;
 mod reading;
 mod refused;
@@ -27,16 +28,20 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use clap::ArgMatches;
 use clap::Args;
 use clap::CommandFactory;
 use clap::FromArgMatches;
 use clap::Parser;
 use clap::Subcommand;
 use clap::ValueEnum;
+use clap::parser::ValueSource;
 
 use self::external::parse_external;
 use crate::host;
+use crate::host::Choice;
 use crate::host::Reading;
+use crate::host::Said;
 use crate::limits::PASSWORD_CHARACTERS;
 pub(crate) use amount::parse_bytes;
 pub(crate) use amount::parse_cpus;
@@ -58,6 +63,9 @@ pub(crate) use import::ImportArgs;
 pub(crate) use import::ImportCommand;
 pub(crate) use import::ImportDockerArgs;
 pub(crate) use import::ImportVaultArgs;
+pub(crate) use login::ContextCommand;
+pub(crate) use login::LoginArgs;
+pub(crate) use login::LoginCommand;
 pub(crate) use reading::ExecArgs;
 pub(crate) use reading::ExportArgs;
 pub(crate) use reading::ReadSecretArgs;
@@ -98,15 +106,19 @@ pub(crate) use words::parse as parse_words;
 #[derive(Debug, Parser)]
 #[command(name = "coffer", version, max_term_width = 100)]
 #[command(
-    after_help = "Start here:\n  coffer dev        shows the whole way on a throw-away cluster\n"
+    after_help = "Start here:\n  coffer dev             shows the whole way on a throw-away cluster\n"
 )]
-pub(crate) struct Cli {
+struct Cli {
     /// Daemon socket to connect to
     #[arg(short = 'H', long, global = true, value_name = "URL", env = "COFFER_HOST")]
-    #[arg(default_value = host::DEFAULT, hide_default_value = false)]
-    pub(crate) host: String,
+    #[arg(default_value = host::DEFAULT, hide_default_value = false, display_order = 900)]
+    host: String,
+    /// Cluster to connect to, instead of the one of 'coffer context use'
+    #[arg(long, global = true, value_name = "CONTEXT", env = "COFFER_CONTEXT")]
+    #[arg(display_order = 901)]
+    context: Option<String>,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
@@ -127,6 +139,8 @@ pub(crate) enum Command {
     Export(ExportArgs),
     /// Run a command on this machine with secrets in its environment
     Exec(ExecArgs),
+    #[command(flatten)]
+    Own(LoginCommand),
     /// Manage nodes
     #[command(subcommand)]
     Node(NodeCommand),
@@ -141,7 +155,7 @@ pub(crate) enum Command {
     Volume(VolumeCommand),
     /// Run one command on this node with secrets as files, and wait for its end
     #[command(
-        after_help = "Exits with what the command exits with, and with 125 if it was not started.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
+        after_help = "Exits with what the command exits with, and with 125 if it was not started. With a context, the node is the manager that answers.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
     )]
     Run(Box<RunArgs>),
     /// Let a worker run one command with secrets
@@ -540,8 +554,19 @@ pub(crate) fn command() -> clap::Command {
     command.mut_subcommand("stack", refused::name_what_stacks_do_not)
 }
 
-/// Reads the command line. Asking for help is an error of clap's, too.
-pub(crate) fn parse(typed: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
+/// An empty variable is as good as none.
+fn said(matches: &ArgMatches, flag: &str, word: String) -> Said {
+    match matches.value_source(flag) {
+        Some(ValueSource::CommandLine) => Said::Typed(word),
+        Some(ValueSource::EnvVariable) if !word.is_empty() => Said::Inherited(word),
+        _ => Said::Nothing,
+    }
+}
+
+/// Reads the command line: what is to be done, and where. Asking for help is an error of clap's, too.
+pub(crate) fn parse(
+    typed: impl IntoIterator<Item = OsString>,
+) -> Result<(Command, Choice), clap::Error> {
     let typed: Vec<OsString> = typed.into_iter().collect();
     let again = |_| command().try_get_matches_from(value::with_default_length(&typed));
     let matches = command().try_get_matches_from(&typed).or_else(again)?;
@@ -549,7 +574,8 @@ pub(crate) fn parse(typed: impl IntoIterator<Item = OsString>) -> Result<Cli, cl
     if let Command::Service(ServiceCommand::Create(create)) = &mut cli.command {
         create.look_before_words(&typed);
     }
-    Ok(cli)
+    let context = said(&matches, "context", cli.context.unwrap_or_default());
+    Ok((cli.command, Choice::new(said(&matches, "host", cli.host), context)))
 }
 
 #[cfg(test)]
@@ -658,8 +684,8 @@ mod tests {
             (&["coffer", "service", "create", "--name", "n", "sh", "-d", "--"][..], false),
             (&["coffer", "service", "create", "--name", "n", "-d", "sh", "-d", "--"][..], false),
         ] {
-            let cli = parse(typed.iter().map(OsString::from)).unwrap();
-            let Command::Service(ServiceCommand::Create(create)) = cli.command else {
+            let (command, _) = parse(typed.iter().map(OsString::from)).unwrap();
+            let Command::Service(ServiceCommand::Create(create)) = command else {
                 panic!("{typed:?} is service create");
             };
             let expected = (["sh", "-d", "--"].map(str::to_owned).to_vec(), is_command);

@@ -1,5 +1,6 @@
-//! Random bytes from the kernel, for passwords, request IDs and names that nobody can guess.
+//! Random bytes from the kernel, for passwords, keys of logins, request IDs and names that nobody can guess.
 
+use ring::rand::SystemRandom;
 use rustix::rand::GetRandomFlags;
 use rustix::rand::getrandom;
 
@@ -15,6 +16,11 @@ pub(crate) fn fill<const N: usize>(buffer: &mut [u8; N]) {
     const { assert!(N <= 256, "longer requests may be answered in part") };
     getrandom(&mut buffer[..], GetRandomFlags::empty())
         .expect("the kernel's source of randomness answers");
+}
+
+/// The same source, as keys and signatures draw from it.
+pub(crate) fn source() -> SystemRandom {
+    SystemRandom::new()
 }
 
 /// Random hexadecimal digits, two for each byte.

@@ -1,13 +1,16 @@
 //! The calls to `cofferd`. The only module that knows the wire: an answer becomes a checked type here, or is handed on if
 //! it is only shown.
 //!
-//! One connection over the daemon's Unix socket; every call has a deadline.
+//! One connection over the daemon's Unix socket, or by TLS to a manager of a context; every call has a deadline.
 
+mod access;
 mod backup;
 mod certificates;
 mod convert;
+mod login;
 mod nodes;
 mod reading;
+mod remote;
 mod roots;
 mod secrets;
 mod services;
@@ -24,9 +27,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use pki::token::RootDigest;
 use proto::v1;
 use proto::v1::audit_client::AuditClient;
 use proto::v1::swarm_client::SwarmClient;
+use tokio::io::AsyncRead;
+use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 use tonic::Code;
 use tonic::Request;
@@ -40,7 +46,9 @@ use tonic::transport::Endpoint;
 use tonic::transport::Uri;
 use zeroize::Zeroizing;
 
+use crate::context::Context;
 use crate::host::Host;
+use crate::host::Place;
 use crate::host::Reading;
 use crate::human::os_error;
 use crate::limits::CALL_DEADLINE;
@@ -50,9 +58,12 @@ use crate::limits::VERIFY_DEADLINE;
 use crate::objects::Initialized;
 use crate::objects::JoinTokens;
 use crate::objects::KeyStatus;
+use crate::session::LoginEnded;
+use crate::session::Session;
 pub(crate) use backup::BackupKey;
 pub(crate) use backup::Restored;
 pub(crate) use backup::SendError;
+pub(crate) use login::challenge;
 pub(crate) use proto::v1::BackupHeader;
 pub(crate) use proto::v1::BackupState;
 pub(crate) use proto::v1::ControllerState;
@@ -71,16 +82,15 @@ pub(crate) use tickets::TicketTask;
 pub(crate) enum CallError {
     #[error("cannot reach cofferd at {host}: {reason}; {advice}")]
     Unreachable { host: Host, reason: String, advice: &'static str },
-    #[error(
-        "no proper answer from {host}: {reason}; \
-         is it the socket of cofferd, and is cofferd well? look at its log"
-    )]
+    #[error("no proper answer from {host}: {reason}; {}", broken_advice(.host))]
     Broken { host: Host, reason: String },
     #[error(
         "no answer from {host} within {} seconds; is it cofferd, and is it well? look at its log",
         .patience.as_secs()
     )]
     Silent { host: Host, patience: Duration },
+    #[error("{0}")]
+    LoggedOut(#[source] LoginEnded),
     #[error("Error response from daemon: {message}")]
     Refused { message: String, refusal: Refusal },
     #[error(
@@ -101,6 +111,8 @@ pub(crate) enum Refusal {
     OutOfRange,
     /// Things are not as the call needs them.
     Precondition,
+    /// The caller lacks a right.
+    Permission,
     Other,
 }
 
@@ -122,6 +134,11 @@ impl Interceptor for Asking {
 
 type Channel = InterceptedService<transport::Channel, Asking>;
 
+/// A Unix socket, or TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
 /// A connection to one daemon.
 pub(crate) struct Client {
     host: Host,
@@ -133,9 +150,12 @@ pub(crate) struct Client {
 impl Client {
     /// Connects, and says why not in words.
     pub(crate) async fn connect(host: &Host) -> Result<Self, CallError> {
-        let connecting = Box::pin(socket::connect(host.path()));
-        let connected = waiting::answer(connecting, waiting::tell_of_daemon()).await;
-        let mut first = Some(connected.map_err(|error| unreachable_host(host, &error))?);
+        let stream = waiting::answer(Box::pin(dial(host)), waiting::tell_of_daemon()).await?;
+        Self::over(host, stream).await
+    }
+
+    async fn over(host: &Host, stream: Box<dyn Stream>) -> Result<Self, CallError> {
+        let mut first = Some(stream);
         // A second connection could only hide why the first one broke.
         let connector = tower::service_fn(move |_: Uri| {
             let ready = first.take().ok_or_else(|| io::Error::other("the connection ended"));
@@ -270,6 +290,36 @@ impl Client {
     }
 }
 
+async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
+    match host.place() {
+        Place::Socket(path) => {
+            let connected = socket::connect(path).await;
+            Ok(Box::new(connected.map_err(|error| unreachable_host(host, &error))?))
+        }
+        Place::Context(context) => {
+            let session = Session::load(&context.name).ok_or_else(|| logged_out(context))?;
+            let root = RootDigest::of(&context.root);
+            let reached = remote::connect(&context.addrs, root, &session).await;
+            Ok(Box::new(reached.map_err(|why| unreachable_managers(host, why))?.stream))
+        }
+    }
+}
+
+fn logged_out(context: &Context) -> CallError {
+    CallError::LoggedOut(LoginEnded::of(context))
+}
+
+fn unreachable_managers(host: &Host, why: remote::Unreached) -> CallError {
+    CallError::Unreachable { host: host.clone(), reason: why.reason, advice: why.advice }
+}
+
+fn broken_advice(host: &Host) -> &'static str {
+    match host.place() {
+        Place::Socket(_) => "is it the socket of cofferd, and is cofferd well? look at its log",
+        Place::Context(_) => "the manager or your login may have ended: try 'coffer whoami'",
+    }
+}
+
 const START_ADVICE: &str =
     "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'";
 
@@ -295,6 +345,10 @@ fn translate(host: &Host, status: &Status) -> CallError {
     if status.source().is_some() {
         return broken(host, status);
     }
+    // On the socket it means a wrong unlock key.
+    if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
+        return logged_out(context);
+    }
     let message = match status.message() {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),
@@ -303,6 +357,7 @@ fn translate(host: &Host, status: &Status) -> CallError {
         Code::NotFound | Code::InvalidArgument => Refusal::Absence,
         Code::OutOfRange => Refusal::OutOfRange,
         Code::FailedPrecondition => Refusal::Precondition,
+        Code::PermissionDenied => Refusal::Permission,
         _ => Refusal::Other,
     };
     CallError::Refused { message, refusal }

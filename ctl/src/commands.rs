@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod ca;
 mod completion;
+mod context;
 pub(crate) mod converge;
 pub(crate) mod dev;
 pub(crate) mod doctor;
@@ -13,6 +14,7 @@ mod export;
 mod import;
 pub(crate) mod keys;
 pub(crate) mod lock;
+mod login;
 pub(crate) mod logs;
 mod man;
 pub(crate) mod node;
@@ -30,24 +32,27 @@ pub(crate) mod versioned;
 mod volume;
 
 use crate::args::AuditCommand;
-use crate::args::Cli;
+use crate::args::BackupCommand;
 use crate::args::Command;
 use crate::args::JoinTokenArgs;
+use crate::args::LoginCommand;
 use crate::args::NodeCommand;
 use crate::args::SecretCommand;
 use crate::args::ServiceCommand;
 use crate::args::SwarmCommand;
 use crate::commands::tasks::Of;
 use crate::exit::Failure;
+use crate::host::Choice;
 use crate::host::Host;
 use crate::host::Reading;
 use crate::out;
 use vault_core::versioned::Class;
 
 /// Runs one command to its end.
-pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
-    let host = || Host::parse(&cli.host);
-    match cli.command {
+pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure> {
+    let is_local = is_for_this_machine(&command);
+    let host = || if is_local { choice.local_host() } else { choice.host() };
+    match command {
         Command::Swarm(command) => swarm_command(&host()?, command).await,
         Command::Secret(SecretCommand::Read(args)) => read::read(&host()?, &args).await,
         Command::Secret(SecretCommand::Shared(command)) => {
@@ -55,6 +60,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
+        Command::Own(command) => Box::pin(login_command(choice, command)).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
@@ -77,9 +83,13 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Audit(AuditCommand::Opens(args)) => {
             out::while_read(Box::pin(audit::opens(&host()?, &args))).await
         }
+        // It asks no daemon, so that any context will do.
+        Command::Backup(command @ BackupCommand::Keygen { .. }) => {
+            backup::run(&choice.socket()?, command).await
+        }
         Command::Backup(command) => backup::run(&host()?, command).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
-        Command::Doctor(args) => doctor::run(&host()?, &args).await,
+        Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
         Command::Completion { shell } => completion::script(shell),
         Command::Complete { typed } => {
             let host = host()?.reading(Reading::Stale);
@@ -89,6 +99,24 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Version => {
             Ok(out::line(format_args!("Client:\n Version:  {}", env!("CARGO_PKG_VERSION")))?)
         }
+    }
+}
+
+/// Whether a command changes the machine that its daemon runs on, or is answered on the socket alone.
+fn is_for_this_machine(command: &Command) -> bool {
+    use SwarmCommand::{Init, Join, Leave, Unlock};
+    match command {
+        Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock) | Command::Backup(_) => true,
+        Command::Run(args) => args.ticket_file.is_some(),
+        _ => false,
+    }
+}
+
+async fn login_command(choice: &Choice, command: LoginCommand) -> Result<(), Failure> {
+    match command {
+        LoginCommand::Login(args) => login::login(choice, args).await,
+        LoginCommand::Logout => login::logout(&choice.host()?).await,
+        LoginCommand::Context(command) => context::run(choice, command),
     }
 }
 

@@ -11,8 +11,11 @@ use clap::error::ErrorKind;
 
 use crate::args;
 use crate::out;
+use crate::session::LoginEnded;
 
 const CODE_FAILURE: u8 = 1;
+/// The user has to log in again. 2 is taken by `status`.
+const CODE_LOGIN_ENDED: u8 = 4;
 const CODE_USAGE: u8 = 125;
 
 /// What a command ends with, if not well. Every error becomes one, and ends with 1; who wants another code says so where the error
@@ -62,17 +65,22 @@ impl<E: Error + 'static> From<E> for Failure {
             Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::said(0),
             // An error without a name of its own came from writing the output.
             Some(error) => Self::new(format_args!("cannot write the output: {error}")),
-            None => Self::new(error),
+            None => Self::new(&error).with_code(code_of(&error)),
         }
     }
 }
 
+/// Scripts can tell a login that has ended from every other failure.
+fn code_of(error: &dyn Error) -> u8 {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    if causes.any(<dyn Error>::is::<LoginEnded>) { CODE_LOGIN_ENDED } else { CODE_FAILURE }
+}
+
 /// Errors of several calls as one failure; none is a success.
 pub(crate) fn all(errors: Vec<impl Error>) -> Result<(), Failure> {
-    if errors.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::new(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")))
+    let Some(code) = errors.iter().map(|error| code_of(error)).max() else { return Ok(()) };
+    let text = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    Err(Failure::new(text).with_code(code))
 }
 
 /// Prints what is to be said, and gives the exit code.

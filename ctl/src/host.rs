@@ -1,10 +1,17 @@
-//! Where the daemon listens, and how new its answers have to be: parses `-H` and `COFFER_HOST`. Connects to nothing.
+//! Where the daemon listens, and how new its answers have to be: a socket of this machine, or a context. Connects to nothing.
+
+mod choice;
 
 use std::fmt;
 use std::path::Path;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-/// Used when neither `-H` nor `COFFER_HOST` is given.
+use crate::context::Context;
+pub(crate) use choice::Choice;
+pub(crate) use choice::Said;
+
+/// The socket of the context `local`.
 pub(crate) const DEFAULT: &str = "unix:///run/coffer/coffer.sock";
 
 /// Bytes of a socket path: `sun_path` has 108 with its closing zero (unix(7)).
@@ -12,13 +19,22 @@ pub(crate) const PATH_BYTES_MAX: usize = 107;
 
 const SCHEME: &str = "unix://";
 
-/// A Unix socket's path, short enough for the kernel; and how a command reads there.
+/// Where a daemon is, and how a command reads there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
-    path: PathBuf,
+    place: Place,
     reading: Reading,
     /// Whether the command takes `--stale`.
     may_be_stale: bool,
+}
+
+/// How a daemon is reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// A Unix socket's path, short enough for the kernel.
+    Socket(PathBuf),
+    /// Managers on other machines.
+    Context(Arc<Context>),
 }
 
 /// How new an answer has to be.
@@ -36,7 +52,9 @@ pub(crate) enum Reading {
 /// Why a host is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HostError {
-    #[error("invalid host '{0}': only unix:// is supported, as in unix:///run/coffer/coffer.sock")]
+    #[error(
+        "invalid host '{0}': only unix:// is supported, as in {DEFAULT}; for another machine, see 'coffer login --help'"
+    )]
     Scheme(String),
     #[error("invalid host '{0}': write it as a URL, unix://{0}")]
     BarePath(String),
@@ -63,21 +81,45 @@ impl Host {
             0 => Err(HostError::PathMissing),
             length if length > PATH_BYTES_MAX => Err(HostError::PathTooLong(length)),
             _ => Ok(Self {
-                path: PathBuf::from(path),
+                place: Place::Socket(path.into()),
                 reading: Reading::Newest,
                 may_be_stale: false,
             }),
         }
     }
 
-    /// The socket's path.
+    /// The managers of a context.
+    pub(crate) fn of(context: Context) -> Self {
+        Self {
+            place: Place::Context(Arc::new(context)),
+            reading: Reading::Newest,
+            may_be_stale: false,
+        }
+    }
+
+    pub(crate) fn place(&self) -> &Place {
+        &self.place
+    }
+
+    /// The socket's path; empty for a context.
     pub(crate) fn path(&self) -> &Path {
-        &self.path
+        match &self.place {
+            Place::Socket(path) => path,
+            Place::Context(_) => Path::new(""),
+        }
+    }
+
+    /// The context, if the daemon is on another machine.
+    pub(crate) fn context(&self) -> Option<&Context> {
+        match &self.place {
+            Place::Socket(_) => None,
+            Place::Context(context) => Some(context),
+        }
     }
 
     /// The same, for a command that may say how new its answer has to be.
     pub(crate) fn reading(&self, reading: impl Into<Reading>) -> Self {
-        Self { path: self.path.clone(), reading: reading.into(), may_be_stale: true }
+        Self { place: self.place.clone(), reading: reading.into(), may_be_stale: true }
     }
 
     /// How new answers have to be.
@@ -93,7 +135,10 @@ impl Host {
 
 impl fmt::Display for Host {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{SCHEME}{}", self.path.display())
+        match &self.place {
+            Place::Socket(path) => write!(out, "{SCHEME}{}", path.display()),
+            Place::Context(context) => write!(out, "context '{}'", context.name.as_str()),
+        }
     }
 }
 

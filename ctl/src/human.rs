@@ -62,6 +62,11 @@ pub(crate) fn rfc3339(ns: i64) -> String {
     format!("{}T{}Z", date(&at), time(&at))
 }
 
+/// The same without parts of a second, for when something ends: `2026-11-20T20:31:12Z`.
+pub(crate) fn to_the_second(ns: i64) -> String {
+    rfc3339(ns - ns % NS_PER_SEC)
+}
+
 /// The same with all nine digits, so that lines stand in columns: `2026-11-20T20:31:12.500000000Z`.
 pub(crate) fn rfc3339_fixed(ns: i64) -> String {
     Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0)).to_string()

@@ -81,6 +81,15 @@ pub(crate) const COMPOSE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 /// Secrets that are asked for in one request: each is named in an entry of the log, and an answer may hold fewer.
 pub(crate) const READ_BATCH_MAX: usize = 256;
 
+/// Bytes of a login's key or certificate in PEM, which have less than a thousand.
+pub(crate) const SESSION_FILE_BYTES_MAX: usize = 16 * 1024;
+
+/// Bytes of a login line: a host name of 255, a digest and a code, with room to spare.
+pub(crate) const LOGIN_LINE_BYTES_MAX: usize = 1_024;
+
+/// Addresses of one context: twice the managers that a cluster usefully has. Each that is dead costs seconds.
+pub(crate) const ADDRS_MAX: usize = 14;
+
 /// Bytes of one value at most.
 pub(crate) fn value_bytes_max(class: Class) -> usize {
     match class {

@@ -1,4 +1,4 @@
-//! `coffer`: the command line of a Coffer cluster. It holds no key and opens no envelope.
+//! `coffer`: the command line of a Coffer cluster. It holds no key of the cluster and opens no envelope.
 
 mod args;
 mod chance;
@@ -8,6 +8,7 @@ mod codec;
 mod commands;
 mod complete;
 mod compose;
+mod context;
 mod environment;
 mod exit;
 mod filter;
@@ -27,6 +28,7 @@ mod password;
 mod plaintext;
 mod private_file;
 mod prompt;
+mod session;
 mod signals;
 mod table;
 mod template;
@@ -36,13 +38,13 @@ use std::process::ExitCode;
 use crate::exit::Failure;
 
 fn main() -> ExitCode {
-    let cli = match args::parse(std::env::args_os()) {
-        Ok(cli) => cli,
+    let (command, choice) = match args::parse(std::env::args_os()) {
+        Ok(parsed) => parsed,
         Err(error) => return exit::usage(&error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     exit::report(match runtime {
-        Ok(runtime) => runtime.block_on(commands::run(cli)),
+        Ok(runtime) => runtime.block_on(commands::run(command, &choice)),
         Err(error) => Err(Failure::to_start(error)),
     })
 }

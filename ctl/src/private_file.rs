@@ -1,10 +1,14 @@
 //! Files and directories for their owner alone. Nothing is written through a link, or into a file that somebody else has open.
 
 use std::fs;
+use std::fs::DirBuilder;
 use std::fs::File;
+use std::fs::Permissions;
 use std::io;
 use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::path::PathBuf;
 
@@ -39,4 +43,11 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
         Err(_) => {}
     }
     create(path)?.write_all(bytes).map_err(failed)
+}
+
+/// Makes a directory with those above it, and closes it to others if it was there.
+pub(crate) fn create_folder(path: &Path) -> Result<(), WriteError> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
+        .map_err(|error| WriteError::new(path, &error))
 }

@@ -280,6 +280,6 @@ pub fn clean(program: &Path) -> Command {
             command.env_remove(&name);
         }
     }
-    command.env_remove("NOTIFY_SOCKET").env_remove("XDG_RUNTIME_DIR");
+    command.env_remove("NOTIFY_SOCKET").env_remove("XDG_RUNTIME_DIR").env_remove("XDG_CONFIG_HOME");
     command
 }

@@ -90,7 +90,7 @@ pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), 
         if !std::io::stdin().is_terminal() {
             return Err(SwarmError::NobodyToAsk.into());
         }
-        confirm::ask("Go on?")?;
+        confirm::ask(host, "Go on?")?;
     }
     let made = client.force_new_cluster().await?;
     Ok(out::line(init_text(&made))?)

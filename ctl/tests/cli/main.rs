@@ -1,5 +1,6 @@
 //! The real `coffer`, run as a user runs it: against nothing, strangers, and a small fake daemon.
 
+mod contexts;
 mod dev;
 mod doctor;
 mod fake;

@@ -348,7 +348,7 @@ fn a_host_that_is_no_unix_socket_is_refused() {
         (
             "tcp://127.0.0.1:2375",
             "invalid host 'tcp://127.0.0.1:2375': only unix:// is supported, as in \
-             unix:///run/coffer/coffer.sock",
+             unix:///run/coffer/coffer.sock; for another machine, see 'coffer login --help'",
         ),
         ("/a.sock", "invalid host '/a.sock': write it as a URL, unix:///a.sock"),
         (&long, "invalid host: the path of the socket has 201 bytes, a Unix socket allows 107"),

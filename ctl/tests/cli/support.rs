@@ -20,6 +20,8 @@ pub(crate) struct Run {
 pub(crate) fn coffer() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coffer"));
     command.env_remove("COFFER_HOST").env_remove("XDG_RUNTIME_DIR");
+    // The contexts of whoever runs the tests are not theirs to use.
+    command.env_remove("COFFER_CONTEXT").env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 

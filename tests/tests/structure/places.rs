@@ -156,8 +156,9 @@ fn consensus_is_named_in_one_module_alone() {
 #[test]
 fn randomness_is_drawn_in_one_place() {
     let call = ["SystemRandom", "new"].join("::");
-    let drawn = named_by_product_outside(&["vault/src/os/entropy.rs"], |line| line.contains(&call));
-    assert_none("only vault/src/os/entropy.rs draws randomness", drawn);
+    let places = ["vault/src/os/entropy.rs", "ctl/src/chance.rs"];
+    let drawn = named_by_product_outside(&places, |line| line.contains(&call));
+    assert_none("each program draws randomness in one file", drawn);
 }
 
 #[test]

@@ -70,10 +70,13 @@ pub(super) async fn destroy(
     sure: Sure,
 ) -> Result<(), Failure> {
     if !sure.yes {
-        confirm::ask(&format!(
-            "WARNING! The value of version {version} of {class} {reference} will be gone for good.\n\
+        confirm::ask(
+            host,
+            &format!(
+                "WARNING! The value of version {version} of {class} {reference} will be gone for good.\n\
              Are you sure you want to continue?"
-        ))?;
+            ),
+        )?;
     }
     Client::connect(host).await?.destroy_version(class, reference, version, sure.force).await?;
     Ok(out::line(reference)?)

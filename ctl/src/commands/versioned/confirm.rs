@@ -5,17 +5,23 @@ use std::io::BufRead;
 use std::io::IsTerminal;
 
 use super::VersionedError;
+use crate::host::Host;
 use crate::limits::ANSWER_BYTES_MAX;
 use crate::out;
 
 /// Asks on the terminal. Without one nobody can answer, and that is a no.
-pub(crate) fn ask(question: &str) -> Result<(), VersionedError> {
-    let stdin = io::stdin();
-    if !stdin.is_terminal() {
+pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
+    if !io::stdin().is_terminal() {
         return Err(VersionedError::NobodyToAsk);
     }
-    out::prompt(&format!("{question} [y/N] "));
-    if is_yes(stdin.lock()) { Ok(()) } else { Err(VersionedError::Cancelled) }
+    if is_confirmed(host, question) { Ok(()) } else { Err(VersionedError::Cancelled) }
+}
+
+/// Asks, and names the cluster if it is not this machine's: the user may have forgotten which context is in use.
+pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
+    let place = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
+    out::prompt(&format!("{place}{question} [y/N] "));
+    is_yes(io::stdin().lock())
 }
 
 fn is_yes(answer: impl BufRead) -> bool {

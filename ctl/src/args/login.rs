@@ -1,0 +1,66 @@
+//! What can be typed to log in, to choose a cluster, and to ask for one's own rights.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::Subcommand;
+
+use super::ListArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum LoginCommand {
+    /// Log in to a cluster on other machines, with an SSH key
+    #[command(
+        after_help = "The first time, give the line that 'coffer access invite' printed for you. That makes a context, and \
+                      further commands go to it.\nA login lasts 12 hours. After that, commands exit with 4 until you log \
+                      in again.\n\n\
+                      Examples:\n  coffer login coffer://10.0.0.1:2376/... --name prod\n  \
+                      coffer login      again, to the context in use"
+    )]
+    Login(LoginArgs),
+    /// End the login of the context in use, on the managers too
+    #[command(after_help = "Example:\n  coffer logout")]
+    Logout,
+    /// Choose the cluster that commands go to
+    #[command(subcommand)]
+    Context(ContextCommand),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LoginArgs {
+    /// A private SSH key, or the public key of one in the agent [default: the context's, else the agent's first, else ~/.ssh/id_*]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+    /// What to call the context [default: the host in the line]
+    #[arg(long, value_name = "CONTEXT", requires = "line")]
+    pub(crate) name: Option<String>,
+    /// The line of an invitation or of 'coffer access login-line'; '-' reads it from standard input
+    #[arg(value_name = "LINE|-")]
+    pub(crate) line: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// List contexts: 'local' is the daemon of this machine, and 'coffer login' adds others
+    #[command(visible_alias = "list", after_help = "Example:\n  coffer context ls")]
+    Ls(ListArgs),
+    /// Send further commands to this context
+    #[command(
+        after_help = "-H, --context, COFFER_HOST and COFFER_CONTEXT go first, in this order.\n\n\
+                      Examples:\n  coffer context use prod\n  coffer context use local"
+    )]
+    Use {
+        #[arg(value_name = "CONTEXT")]
+        name: String,
+    },
+    /// Forget contexts, and delete the keys of their logins
+    #[command(visible_alias = "remove", after_help = "Example:\n  coffer context rm prod")]
+    Rm {
+        #[arg(value_name = "CONTEXT", required = true)]
+        names: Vec<String>,
+    },
+    /// Print the variables that send Docker's client to the context in use, with your login
+    #[command(after_help = "They stay right after the next 'coffer login'.\n\n\
+                      Example:\n  eval \"$(coffer context env)\"\n  docker secret ls")]
+    Env,
+}

@@ -1,0 +1,116 @@
+//! `coffer context`: the clusters that this user knows. No daemon is asked.
+
+use crate::args::ContextCommand;
+use crate::args::ListArgs;
+use crate::clock;
+use crate::context;
+use crate::context::Context;
+use crate::context::ContextError;
+use crate::context::ContextName;
+use crate::context::LOCAL;
+use crate::exit;
+use crate::exit::Failure;
+use crate::host;
+use crate::host::Choice;
+use crate::human;
+use crate::listing::Column;
+use crate::listing::Format;
+use crate::listing::Listing;
+use crate::listing::Row;
+use crate::listing::hidden;
+use crate::listing::shown;
+use crate::objects::Labels;
+use crate::out;
+use crate::session;
+use crate::session::Session;
+
+const COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Identity", "IDENTITY"),
+    shown("Login", "LOGIN"),
+    shown("Addresses", "ADDRESSES"),
+    hidden("Current", "CURRENT"),
+];
+
+/// Runs one of the verbs.
+pub(crate) fn run(choice: &Choice, command: ContextCommand) -> Result<(), Failure> {
+    match command {
+        ContextCommand::Ls(args) => list(choice, &args),
+        ContextCommand::Use { name } => choose(&name),
+        ContextCommand::Rm { names } => remove(&names),
+        ContextCommand::Env => env(choice),
+    }
+}
+
+fn list(choice: &Choice, args: &ListArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let in_use = choice.context_name();
+    let row = |name: &str, cells: [String; 3]| {
+        let is_current = in_use.as_deref() == Some(name);
+        let cells = [name.to_owned()].into_iter().chain(cells).chain([is_current.to_string()]);
+        let mark = if is_current { " *" } else { "" };
+        Row { cells: cells.collect(), labels: Labels::new(), mark }
+    };
+    let mut rows = vec![row(LOCAL, ["", "", host::DEFAULT].map(str::to_owned))];
+    rows.extend(context::names().iter().map(|name| row(name.as_str(), cells(name))));
+    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+}
+
+/// As far as this machine knows: the managers may have ended a login before its time.
+fn cells(name: &ContextName) -> [String; 3] {
+    let Ok(context) = Context::load(name) else { return ["", "damaged", ""].map(str::to_owned) };
+    let login = match Session::load(name) {
+        None => "logged out".to_owned(),
+        Some(_) if context.session_until <= clock::now_ns() => "ended".to_owned(),
+        Some(_) => format!("until {}", human::to_the_second(context.session_until)),
+    };
+    [context.identity, login, context.addrs.join(", ")]
+}
+
+fn choose(name: &str) -> Result<(), Failure> {
+    let chosen = match name {
+        LOCAL => None,
+        name => Some(Context::load(&ContextName::parse(name)?)?.name),
+    };
+    context::choose(chosen.as_ref())?;
+    if let Some(variable) = Choice::overriding_variable() {
+        out::error_line(format_args!("{variable} is set, and goes first: unset it."));
+    }
+    Ok(out::line(name)?)
+}
+
+fn remove(names: &[String]) -> Result<(), Failure> {
+    let remove_one = |name: &str| -> Result<(), ContextError> {
+        let name = ContextName::parse(name)?;
+        session::remove(&name)?;
+        context::remove(&name)
+    };
+    let mut errors = Vec::new();
+    for name in names {
+        match remove_one(name) {
+            Ok(()) => out::progress(name)?,
+            Err(error) => errors.push(error),
+        }
+    }
+    exit::all(errors)
+}
+
+fn env(choice: &Choice) -> Result<(), Failure> {
+    let host = choice.host()?;
+    let Some(context) = host.context() else {
+        let socket = quoted(&host.to_string());
+        return Ok(out::line(format_args!(
+            "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH"
+        ))?);
+    };
+    let addr = quoted(&format!("tcp://{}", context.addrs.first().map_or("", String::as_str)));
+    let folder = quoted(&session::folder(&context.name)?.to_string_lossy());
+    Ok(out::line(format_args!(
+        "export DOCKER_HOST={addr}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={folder}"
+    ))?)
+}
+
+/// One word for a shell, whatever is in it.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

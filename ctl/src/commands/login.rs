@@ -1,0 +1,226 @@
+//! `coffer login` and `logout`: an SSH key vouches for a fresh key, which the managers then know as a session.
+
+mod ssh;
+
+use std::io;
+use std::io::IsTerminal as _;
+use std::path::Path;
+use std::path::PathBuf;
+
+use pki::login::LoginLine;
+use pki::login::LoginLineError;
+use pki::login::code_text;
+use pki::login::is_addr;
+use pki::token::RootDigest;
+use zeroize::Zeroizing;
+
+use crate::args::LoginArgs;
+use crate::client;
+use crate::client::CallError;
+use crate::client::Client;
+use crate::client::Refusal;
+use crate::context;
+use crate::context::Context;
+use crate::context::ContextError;
+use crate::context::ContextName;
+use crate::exit::Failure;
+use crate::host::Choice;
+use crate::host::Host;
+use crate::human;
+use crate::limits::ADDRS_MAX;
+use crate::limits::LOGIN_LINE_BYTES_MAX;
+use crate::out;
+use crate::plaintext;
+use crate::prompt;
+use crate::session;
+use crate::session::Session;
+
+/// Why no manager is asked.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum LoginError {
+    #[error(
+        "the daemon of this machine needs no login. For another cluster, run 'coffer login LINE' with the line of \
+         'coffer access invite', or choose it with 'coffer context use NAME'"
+    )]
+    Local,
+    #[error(
+        "the context '{0}' is there, with another API root. To replace it, add '--name {0}'; to keep it, give another name"
+    )]
+    Taken(String),
+}
+
+/// Logs in: by a line, or again to the context in use.
+pub(crate) async fn login(choice: &Choice, args: LoginArgs) -> Result<(), Failure> {
+    let Some(typed) = args.line.map(Zeroizing::new) else {
+        let host = choice.host()?;
+        let known = host.context().ok_or(LoginError::Local)?.clone();
+        let root = RootDigest::of(&known.root);
+        return enter(known, root, args.key.as_deref(), "").await.map(drop);
+    };
+    let line = read_line(&typed)?;
+    let name = args.name.as_deref().or_else(|| choice.typed_context());
+    let code = line.code.as_ref().map(code_text).unwrap_or_default();
+    let name = enter(context_for(&line, name)?, line.root, args.key.as_deref(), &code).await?;
+    context::choose(Some(&name))?;
+    match Choice::overriding_variable() {
+        Some(variable) => out::error_line(format_args!(
+            "{variable} is set, and goes first: unset it, or add '--context {}' to commands.",
+            name.as_str()
+        )),
+        None => out::line(
+            "Commands go there from now on; 'coffer context use local' returns to this machine. 'coffer whoami' shows your rights.",
+        )?,
+    }
+    Ok(())
+}
+
+fn read_line(typed: &str) -> Result<LoginLine, Failure> {
+    if typed != "-" {
+        return Ok(LoginLine::parse(typed)?);
+    }
+    let bytes = if io::stdin().is_terminal() {
+        prompt::ask_once("The line (not shown): ")?
+    } else {
+        plaintext::read_file(Path::new("-"), LOGIN_LINE_BYTES_MAX).map_err(Failure::of_input)?
+    };
+    Ok(LoginLine::parse(str::from_utf8(&bytes).map_err(|_| LoginLineError)?.trim())?)
+}
+
+/// The context that a line is for, at the line's address alone. Unless it is named, a line changes no context of another root.
+fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure> {
+    let all: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
+    let same = all.iter().find(|known| RootDigest::of(&known.root) == line.root);
+    let at_addr = || all.iter().find(|known| known.addrs.contains(&line.addr));
+    let name = match (named, same.or_else(at_addr)) {
+        (Some(name), _) => ContextName::parse(name)?,
+        (None, Some(known)) => known.name.clone(),
+        (None, None) => default_name(&line.addr)?,
+    };
+    let known = all.iter().find(|known| known.name == name);
+    if named.is_none() && same.is_none() && known.is_some() {
+        return Err(LoginError::Taken(name.as_str().to_owned()).into());
+    }
+    Ok(Context {
+        name,
+        addrs: vec![line.addr.clone()],
+        root: String::new(),
+        identity: String::new(),
+        ssh_key: known.map(|known| known.ssh_key.clone()).unwrap_or_default(),
+        session_until: 0,
+    })
+}
+
+/// The host of an address, if that can be a name.
+fn default_name(addr: &str) -> Result<ContextName, ContextError> {
+    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+    ContextName::parse(host).or_else(|_| ContextName::parse("cluster"))
+}
+
+/// Makes a session, and keeps it with its context.
+async fn enter(
+    mut context: Context,
+    root: RootDigest,
+    key: Option<&Path>,
+    code: &str,
+) -> Result<ContextName, Failure> {
+    context.ssh_key = ssh_key(&context, key)?;
+    // An invitation is good once: what could fail behind it fails here.
+    session::create_folder(&context.name)?;
+    context::create_folder()?;
+    let (session, digest) = Session::generate()?;
+    let challenge = Box::pin(client::challenge(&context, root, &session)).await?;
+    let message = pki::login::message(&challenge.cluster_id, &challenge.bytes, &digest);
+    let signature = ssh::sign(&context.ssh_key, &message)?;
+    let answer = Box::pin(challenge.answer(&context, &session, signature, code)).await;
+    let answer = answer.map_err(|error| refused(error, &context.ssh_key))?;
+    let context = Context {
+        addrs: addrs(challenge.addr, &context.addrs, answer.other_addrs),
+        root: challenge.root,
+        identity: answer.identity,
+        session_until: answer.session_until,
+        ..context
+    };
+    context.store()?;
+    session.store(&context.name, &answer.docker_ca)?;
+    out::line(format_args!(
+        "Logged in to {} as {}, until {}.",
+        context.name.as_str(),
+        context.identity,
+        human::to_the_second(context.session_until)
+    ))?;
+    Ok(context.name)
+}
+
+fn ssh_key(context: &Context, typed: Option<&Path>) -> Result<PathBuf, Failure> {
+    if let Some(typed) = typed {
+        return Ok(ssh::existing(typed)?);
+    }
+    if !context.ssh_key.as_os_str().is_empty() {
+        return Ok(ssh::existing(&context.ssh_key)?);
+    }
+    let Some(public) = ssh::first_in_agent() else { return Ok(ssh::first_in_home()?) };
+    let file = context.name.agent_key_file()?;
+    context::write(&file, &public)?;
+    Ok(file)
+}
+
+fn refused(error: CallError, key: &Path) -> Failure {
+    match error {
+        CallError::Refused { refusal: Refusal::Permission, .. } => Failure::from(error).with_note(
+            format_args!("The SSH key was {}; '--key FILE' takes another one.", key.display()),
+        ),
+        error => error.into(),
+    }
+}
+
+/// The manager that answered comes first: it is the one that Docker's client is sent to. Then those that the cluster has now,
+/// then those of before, among which the line's may be the only one that leads through a firewall.
+fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String> {
+    let others = others.into_iter().filter(|addr| is_addr(addr)).take(ADDRS_MAX / 2);
+    let mut addrs = vec![answered];
+    for addr in others.chain(before.iter().cloned()) {
+        if addrs.len() < ADDRS_MAX && !addrs.contains(&addr) {
+            addrs.push(addr);
+        }
+    }
+    addrs
+}
+
+/// Ends the session. Its key is deleted even if no manager can be told.
+pub(crate) async fn logout(host: &Host) -> Result<(), Failure> {
+    let name = &host.context().ok_or(LoginError::Local)?.name;
+    let told = async { Client::connect(host).await?.logout().await }.await;
+    session::remove(name)?;
+    match told {
+        Ok(()) | Err(CallError::LoggedOut(_)) => {
+            Ok(out::line(format_args!("Logged out of {}.", name.as_str()))?)
+        }
+        Err(error) => Err(Failure::from(error).with_note(
+            "The key of your login is deleted here. The managers may accept a copy of it until the login ends.",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_context_is_called_after_its_host() {
+        for (addr, expected) in [
+            ("vault.example.com:2376", "vault.example.com"),
+            ("10.0.0.1:2376", "10.0.0.1"),
+            ("[::1]:2376", "cluster"),
+            ("local:2376", "cluster"),
+        ] {
+            assert_eq!(default_name(addr).unwrap().as_str(), expected);
+        }
+    }
+
+    #[test]
+    fn the_manager_that_answered_comes_first_and_none_twice() {
+        let all = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
+        let others = all(&["c:1", "$(reboot):1", "b:1"]);
+        assert_eq!(addrs("b:1".to_owned(), &all(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);
+    }
+}

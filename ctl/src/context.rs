@@ -1,0 +1,224 @@
+//! Clusters that are reached over the network, as the user's configuration keeps them. No secret is in it: a login's key is
+//! kept by `session`.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::path::PathBuf;
+
+use pki::login::is_addr;
+use serde_json::Value;
+use serde_json::json;
+use vault_core::name::SecretName;
+
+use crate::human::os_error;
+use crate::private_file;
+use crate::private_file::WriteError;
+
+/// The context that is always there: the daemon of this machine.
+pub(crate) const LOCAL: &str = "local";
+
+/// The file that names the context in use.
+const CURRENT: &str = "current";
+
+/// The name of a context other than `local`. It is safe as the name of a file.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ContextName(String);
+
+/// One cluster, and how its user logs in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Context {
+    pub(crate) name: ContextName,
+    /// `HOST:PORT` of managers, tried in this order.
+    pub(crate) addrs: Vec<String>,
+    /// The API root in PEM: only a manager with a certificate of it is believed.
+    pub(crate) root: String,
+    pub(crate) identity: String,
+    /// A private SSH key, or the public key of one in the agent.
+    pub(crate) ssh_key: PathBuf,
+    /// When the last login ends by itself: nanoseconds since 1970.
+    pub(crate) session_until: i64,
+}
+
+/// Why a context cannot be used or kept.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ContextError {
+    #[error(
+        "invalid name of a context: use up to 64 letters, digits, '-', '_' and '.', as in 'prod'"
+    )]
+    Name,
+    #[error("the context 'local' is built in: it is the daemon of this machine")]
+    BuiltIn,
+    #[error(
+        "there is no context '{0}': 'coffer context ls' lists them, and 'coffer context use local' returns to this machine"
+    )]
+    Unknown(String),
+    #[error("cannot read {}: {reason}", .file.display())]
+    Read { file: PathBuf, reason: String },
+    #[error("the context '{0}' is damaged: run 'coffer context rm {0}', then 'coffer login LINE'")]
+    Damaged(String),
+    #[error("there is no place for contexts: set HOME or XDG_CONFIG_HOME")]
+    NoHome,
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+impl ContextName {
+    pub(crate) fn parse(text: &str) -> Result<Self, ContextError> {
+        if text == LOCAL {
+            return Err(ContextError::BuiltIn);
+        }
+        SecretName::parse(text).map(|_| Self(text.to_owned())).map_err(|_| ContextError::Name)
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Where the public key is kept if the private one is in an agent: `ssh-keygen` takes it from a file alone.
+    pub(crate) fn agent_key_file(&self) -> Result<PathBuf, ContextError> {
+        self.file("pub")
+    }
+
+    fn file(&self, ending: &str) -> Result<PathBuf, ContextError> {
+        Ok(folder()?.join(format!("{}.{ending}", self.0)))
+    }
+}
+
+impl Context {
+    /// Reads one that must be there.
+    pub(crate) fn load(name: &ContextName) -> Result<Self, ContextError> {
+        let file = name.file("json")?;
+        let text = fs::read(&file).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => ContextError::Unknown(name.0.clone()),
+            _ => ContextError::Read { file, reason: os_error(&error) },
+        })?;
+        Self::parse(name, &text).ok_or_else(|| ContextError::Damaged(name.0.clone()))
+    }
+
+    fn parse(name: &ContextName, text: &[u8]) -> Option<Self> {
+        let fields: Value = serde_json::from_slice(text).ok()?;
+        let addr = |one: &Value| one.as_str().filter(|addr| is_addr(addr)).map(str::to_owned);
+        let addrs: Option<Vec<_>> = fields["Addresses"].as_array()?.iter().map(addr).collect();
+        Some(Self {
+            name: name.clone(),
+            addrs: addrs.filter(|addrs| !addrs.is_empty())?,
+            root: fields["Root"].as_str()?.to_owned(),
+            identity: fields["Identity"].as_str()?.to_owned(),
+            ssh_key: fields["SSHKey"].as_str()?.into(),
+            session_until: fields["SessionUntil"].as_i64()?,
+        })
+    }
+
+    /// Writes it, in the place of one with its name.
+    pub(crate) fn store(&self) -> Result<(), ContextError> {
+        write(&self.name.file("json")?, &self.to_text())
+    }
+
+    fn to_text(&self) -> String {
+        let fields = json!({
+            "Addresses": self.addrs,
+            "Root": self.root,
+            "Identity": self.identity,
+            "SSHKey": self.ssh_key.to_string_lossy(),
+            "SessionUntil": self.session_until,
+        });
+        format!("{fields:#}\n")
+    }
+}
+
+/// The names of all contexts but `local`, in their order.
+pub(crate) fn names() -> Vec<ContextName> {
+    let entries = folder().ok().and_then(|folder| fs::read_dir(folder).ok());
+    let files = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let named =
+        files.filter_map(|file| ContextName::parse(file.to_str()?.strip_suffix(".json")?).ok());
+    let mut names: Vec<_> = named.collect();
+    names.sort();
+    names
+}
+
+/// The context that was chosen last. Without a configuration that can be read it is `local`.
+pub(crate) fn current() -> String {
+    let text = folder().ok().and_then(|folder| fs::read_to_string(folder.join(CURRENT)).ok());
+    let name = text.as_deref().map(str::trim).filter(|name| !name.is_empty());
+    name.unwrap_or(LOCAL).to_owned()
+}
+
+/// Makes a context the one in use; none is `local`.
+pub(crate) fn choose(name: Option<&ContextName>) -> Result<(), ContextError> {
+    write(&folder()?.join(CURRENT), &format!("{}\n", name.map_or(LOCAL, ContextName::as_str)))
+}
+
+/// Forgets a context, also a damaged one. If it was in use, `local` is.
+pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
+    let file = name.file("json")?;
+    fs::remove_file(&file).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => ContextError::Unknown(name.0.clone()),
+        _ => WriteError::new(&file, &error).into(),
+    })?;
+    fs::remove_file(name.agent_key_file()?).ok();
+    if current() == name.0 { choose(None) } else { Ok(()) }
+}
+
+/// Writes a file of the configuration in one step: a command that runs beside this one never reads half of it.
+pub(crate) fn write(file: &Path, text: &str) -> Result<(), ContextError> {
+    let part = create_folder()?.join(format!(".part-{}", std::process::id()));
+    private_file::replace(&part, text.as_bytes())?;
+    Ok(fs::rename(part, file).map_err(|error| WriteError::new(file, &error))?)
+}
+
+/// Makes the directory of the contexts.
+pub(crate) fn create_folder() -> Result<PathBuf, ContextError> {
+    let folder = folder()?;
+    private_file::create_folder(&folder)?;
+    Ok(folder)
+}
+
+fn folder() -> Result<PathBuf, ContextError> {
+    let base = named_folder("XDG_CONFIG_HOME").or_else(|| in_home(".config"));
+    Ok(base.ok_or(ContextError::NoHome)?.join("coffer/contexts"))
+}
+
+/// The directory in a variable. A relative one counts as none, as the XDG specification says.
+pub(crate) fn named_folder(variable: &str) -> Option<PathBuf> {
+    std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
+}
+
+/// A path in the user's home directory.
+pub(crate) fn in_home(path: &str) -> Option<PathBuf> {
+    named_folder("HOME").map(|home| home.join(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_leads_to_no_other_directory() {
+        for text in ["", "..", "../x", "a/b", ".part-1", "a b"] {
+            assert_eq!(ContextName::parse(text), Err(ContextError::Name), "{text:?}");
+        }
+        assert_eq!(ContextName::parse("local"), Err(ContextError::BuiltIn));
+        assert_eq!(ContextName::parse("10.0.0.1").unwrap().as_str(), "10.0.0.1");
+    }
+
+    #[test]
+    fn a_context_reads_as_it_was_written_unless_an_address_is_none() {
+        let name = ContextName::parse("prod").unwrap();
+        for (addrs, is_read) in
+            [(&["a:1", "[::1]:2376"][..], true), (&["a:1", "$(reboot):1"], false), (&[], false)]
+        {
+            let context = Context {
+                name: name.clone(),
+                addrs: addrs.iter().map(|addr| (*addr).to_owned()).collect(),
+                root: "root\n".to_owned(),
+                identity: "alice".to_owned(),
+                ssh_key: "/keys/id".into(),
+                session_until: i64::MAX,
+            };
+            let read = Context::parse(&name, context.to_text().as_bytes());
+            assert_eq!(read, is_read.then_some(context), "{addrs:?}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The key of a login, and its files. They are named as Docker's client wants them, so that their directory is its
+//! `DOCKER_CERT_PATH`.
+
+use std::fs;
+use std::io;
+use std::path::PathBuf;
+
+use pki::key::KeyDocument;
+use pki::key::SigningKey;
+use pki::login::Issuing;
+use pki::pem::pem_to_der;
+use pki::public::KeyDigest;
+
+use crate::chance;
+use crate::clock;
+use crate::context;
+use crate::context::Context;
+use crate::context::ContextError;
+use crate::context::ContextName;
+use crate::human;
+use crate::limits::SESSION_FILE_BYTES_MAX;
+use crate::plaintext;
+use crate::private_file;
+use crate::private_file::WriteError;
+
+const CA: &str = "ca.pem";
+const CERTIFICATE: &str = "cert.pem";
+const KEY: &str = "key.pem";
+
+/// A key and the certificate that it is shown in. Has no Debug, Clone or comparison, on purpose.
+pub(crate) struct Session {
+    pub(crate) key: KeyDocument,
+    /// In DER.
+    pub(crate) certificate: Vec<u8>,
+}
+
+/// No key could be made.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot make a key for the login")]
+pub(crate) struct GenerateError;
+
+/// The managers know the key no longer, or there is none.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("your login to {context} {when}: run 'coffer login --context {context}'")]
+pub(crate) struct LoginEnded {
+    context: String,
+    when: String,
+}
+
+impl LoginEnded {
+    pub(crate) fn of(context: &Context) -> Self {
+        let when = if (1..=clock::now_ns()).contains(&context.session_until) {
+            format!("ended at {}", human::to_the_second(context.session_until))
+        } else {
+            "has ended".to_owned()
+        };
+        Self { context: context.name.as_str().to_owned(), when }
+    }
+}
+
+impl Session {
+    /// A new key, and the digest that the managers will know it by.
+    pub(crate) fn generate() -> Result<(Self, KeyDigest), GenerateError> {
+        let random = chance::source();
+        let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
+        let signing = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
+        let now_secs = u64::try_from(clock::now_ns() / human::NS_PER_SEC).unwrap_or(0);
+        let pem = Issuing { now_secs, serial: chance::bytes() }.session(&signing).ok();
+        let certificate = pem.and_then(|pem| pem_to_der(&pem).ok()?.pop()).ok_or(GenerateError)?;
+        Ok((Self { key, certificate }, signing.public_key().digest()))
+    }
+
+    /// The last login of a context. Files that are missing or damaged are no login.
+    pub(crate) fn load(name: &ContextName) -> Option<Self> {
+        let folder = folder(name).ok()?;
+        let read = |file| plaintext::read_file(&folder.join(file), SESSION_FILE_BYTES_MAX).ok();
+        let key = KeyDocument::from_pem(str::from_utf8(&read(KEY)?).ok()?).ok()?;
+        let certificate = pem_to_der(str::from_utf8(&read(CERTIFICATE)?).ok()?).ok()?.pop()?;
+        Some(Self { key, certificate })
+    }
+
+    /// Writes its files, in the place of those of the login before.
+    pub(crate) fn store(&self, name: &ContextName, docker_ca: &str) -> Result<(), ContextError> {
+        let folder = create_folder(name)?;
+        let certificate = pki::login::certificate_pem(&self.certificate);
+        private_file::replace(&folder.join(CA), docker_ca.as_bytes())?;
+        private_file::replace(&folder.join(CERTIFICATE), certificate.as_bytes())?;
+        Ok(private_file::replace(&folder.join(KEY), self.key.expose_pem().as_bytes())?)
+    }
+}
+
+/// Where the files are: in memory where the user has such a directory, and gone when the user logs out of this machine.
+pub(crate) fn folder(name: &ContextName) -> Result<PathBuf, ContextError> {
+    let base = context::named_folder("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
+    Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
+}
+
+/// Makes that directory.
+pub(crate) fn create_folder(name: &ContextName) -> Result<PathBuf, ContextError> {
+    let folder = folder(name)?;
+    private_file::create_folder(&folder)?;
+    Ok(folder)
+}
+
+/// Removes the files, if there are any.
+pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
+    let folder = folder(name)?;
+    for file in [KEY, CERTIFICATE, CA].map(|file| folder.join(file)) {
+        match fs::remove_file(&file) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(WriteError::new(&file, &error).into());
+            }
+            _ => {}
+        }
+    }
+    // What else is in it is not ours to remove.
+    fs::remove_dir(folder).ok();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use static_assertions::assert_not_impl_any;
+
+    use super::*;
+
+    assert_not_impl_any!(Session: std::fmt::Debug, std::fmt::Display, Clone, PartialEq);
+
+    #[test]
+    fn each_login_has_a_key_of_its_own() {
+        assert_ne!(Session::generate().unwrap().1, Session::generate().unwrap().1);
+    }
+}
