@@ -22,6 +22,10 @@ use crate::limits::PASSWORD_CHARACTERS;
 /// Characters of a password whose length is not named.
 const LENGTH_DEFAULT: &str = "32";
 
+/// What differs from editing a config.
+const EDITED_IN_MEMORY: &str = "Needs the rights 'read' and 'write'. The file is in memory, and is removed afterwards; make sure \
+    that your editor keeps no history or backup elsewhere. A value without a newline at its end gets none.\n\n";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
     /// Create a secret from a file or standard input as content
@@ -79,8 +83,8 @@ pub(crate) enum ValueCommand {
                       coffer secret rotate --activate=false db-password -    waits for 'activate'"
     )]
     Rotate(RotateArgs),
-    /// Edit a config in $VISUAL or $EDITOR (default: vi), and rotate it if it was changed
-    #[command(hide = true, after_help = "Example:\n  coffer config edit nginx")]
+    /// Edit a secret in $VISUAL or $EDITOR (default: vi), and rotate it if it was changed
+    #[command(after_help = format!("{EDITED_IN_MEMORY}Example:\n  coffer secret edit db-password"))]
     Edit {
         #[arg(value_name = "SECRET")]
         reference: String,
@@ -167,7 +171,7 @@ pub(crate) struct CreateArgs {
 /// How a value is made, or read.
 #[derive(Debug, Args)]
 pub(crate) struct ContentArgs {
-    /// Make a random password of LENGTH letters and digits, 32 if you name none; no command shows it
+    /// Make a random password of LENGTH letters and digits, 32 if you name none; it is not printed
     #[arg(long, value_name = "LENGTH", num_args = 0..=1, default_missing_value = LENGTH_DEFAULT)]
     #[arg(value_parser = parse_length)]
     pub(crate) generate: Option<usize>,
@@ -245,6 +249,7 @@ pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
 
 /// The words of a secret's help, and what a config's says in their place.
 const WORDS: &[(&str, &str)] = &[
+    (EDITED_IN_MEMORY, ""),
     // Only secrets are asked for, or made.
     ("\n  coffer secret create db-password      asks without showing it", ""),
     ("\n  coffer secret create db-password --generate      a random password", ""),
@@ -288,10 +293,6 @@ pub(super) fn speak_of_configs(config: clap::Command) -> clap::Command {
         }
         if let Some(examples) = verb.get_after_help().map(reworded) {
             verb = verb.after_help(examples);
-        }
-        // Shown here alone: of a secret there is nothing to see.
-        if verb.get_name() == "edit" {
-            verb = verb.hide(false);
         }
         if let Some((_, usage)) = USAGES.iter().find(|(name, _)| *name == verb.get_name()) {
             verb = verb.override_usage(*usage);

@@ -14,6 +14,7 @@ use vault_core::name::SecretName;
 pub(crate) struct ReadSecret {
     /// Checked: it may become the name of a file.
     pub(crate) name: SecretName,
+    pub(crate) version_index: u64,
     pub(crate) value: Plaintext,
 }
 
@@ -27,14 +28,15 @@ impl Client {
         let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
         let (asked, mut secrets) = (values.len(), SecretsClient::new(self.channel.clone()));
         let answer = self.ask(secrets.read(v1::ReadValuesRequest { values })).await?;
-        let wiped = |wire: v1::PlainValue| (wire.name, Plaintext::received(wire.value));
+        let wiped =
+            |wire: v1::PlainValue| (wire.name, wire.version_index, Plaintext::received(wire.value));
         let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
         if !(1..=asked).contains(&all.len()) {
             return Err(not_understood(format!("it has {} values for {asked} secrets", all.len())));
         }
-        let checked = all.into_iter().map(|(name, value)| {
+        let checked = all.into_iter().map(|(name, version_index, value)| {
             let name = SecretName::parse(&name).map_err(|_| not_understood("a name is invalid"))?;
-            Ok(ReadSecret { name, value })
+            Ok(ReadSecret { name, version_index, value })
         });
         checked.collect()
     }

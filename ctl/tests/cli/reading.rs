@@ -11,6 +11,7 @@ use std::process::Command;
 use crate::fake::Fake;
 use crate::support::Run;
 use crate::support::Scratch;
+use crate::support::coffer;
 use crate::support::run;
 use crate::verbs::failed;
 use crate::verbs::printed;
@@ -60,6 +61,37 @@ fn a_value_is_shown_on_a_terminal_only_when_asked_twice() {
     };
     assert!(screen("").starts_with("a secret is not shown on a terminal unless you add --show"));
     assert_eq!(screen("--show"), "horse [2J\r\n");
+}
+
+/// Runs `coffer secret edit a` with this line for a shell as the editor.
+fn edit(fake: &Fake, editor: &str) -> Run {
+    let mut command = coffer();
+    command.args(["secret", "edit", "a", "-H"]).arg(format!("unix://{}", fake.socket().display()));
+    command.env_remove("VISUAL").env("EDITOR", editor);
+    run(command, b"")
+}
+
+#[test]
+fn a_secret_is_edited_in_memory_and_gets_no_newline() {
+    let fake = fake_with(&[("a", b"one")]);
+    assert_eq!(edit(&fake, "echo two >"), printed("a version 2\n"));
+    assert_eq!(fake.kept().secrets["a"].values[&2], b"two");
+    let same = "a has this value already: nothing was changed\n";
+    assert_eq!(edit(&fake, "echo two >"), printed(same));
+    assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{same}")));
+}
+
+#[test]
+fn an_edited_secret_is_not_kept_if_somebody_else_was_faster() {
+    let fake = fake_with(&[("a", b"one")]);
+    let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
+    let other =
+        format!("printf other | '{coffer}' -H 'unix://{}' secret rotate a -", socket.display());
+    let run = edit(&fake, &format!("{other} >/dev/null && printf mine >\"$1\" && echo"));
+    assert_eq!(run.stderr, "Error response from daemon: update out of sequence\n");
+    let file = Path::new(run.stdout.trim());
+    assert!(file.ends_with("a") && !file.parent().unwrap().exists(), "{}", run.stdout);
+    assert_eq!(fake.kept().secrets["a"].values.len(), 2);
 }
 
 #[test]

@@ -206,10 +206,6 @@ fn a_secret_without_a_usable_value_is_refused() {
             "secret file is required: name one, or '-' for standard input",
         ),
         (
-            &["secret", "edit", "a"],
-            "no command shows a secret's value: give the new one to 'coffer secret rotate'",
-        ),
-        (
             &["secret", "rotate", "a"],
             "secret file is required: name one, or '-' for standard input",
         ),

@@ -1,5 +1,6 @@
-//! `coffer config edit`: the value in an editor, and the next version if it was changed. Nothing shows a secret's value, so that
-//! none is edited.
+//! `coffer config edit`: the value in an editor, and the next version if it was changed. `secret` does the same for secrets.
+
+mod secret;
 
 use std::fs;
 use std::fs::DirBuilder;
@@ -24,7 +25,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::objects::Rotation;
-use crate::objects::Versioned;
 use crate::out;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
@@ -37,8 +37,10 @@ const MEMORY: &str = "/dev/shm";
 /// Why nothing was edited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EditError {
-    #[error("no command shows a secret's value: give the new one to 'coffer secret rotate'")]
-    Secret,
+    #[error(
+        "a secret is edited in memory alone, and neither XDG_RUNTIME_DIR nor {MEMORY} is a tmpfs: give the new value to 'coffer secret rotate'"
+    )]
+    NoMemory,
     #[error("cannot write {}: {reason}", .file.display())]
     Write { file: PathBuf, reason: String },
     #[error("cannot read {}: {reason}", .file.display())]
@@ -54,48 +56,58 @@ pub(crate) enum EditError {
 /// Has a config edited, and prints the number of its new version. A text that does not become one is kept.
 pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
     match class {
-        Class::Secret => return Err(EditError::Secret.into()),
+        Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
     }
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
     // It becomes the name of a file, which must not lead elsewhere.
     let name = SecretName::parse(&found.name)?;
-    let mut draft = Draft::create(name.as_str(), &found.data)?;
+    let memory = PathBuf::from(MEMORY);
+    let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
+    let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
     // From here on Ctrl-C is for the editor: it would end this program, and leave the file behind.
     Signals::listen().map_err(Failure::to_start)?;
-    let edited = run_editor(&draft.file);
+    let edited = run_editor(&draft, class);
     let text = draft.read()?;
     if text == found.data {
         edited?;
         return Ok(out::text(rotate::line(name.as_str(), 0))?);
     }
-    let stored = match edited {
-        Ok(()) => store(host, &found, text).await,
-        Err(error) => Err(error.into()),
+    let stored = async {
+        edited?;
+        let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
+        store(host, class, (name.as_str(), NonZeroU64::new(found.meta.version_index)), value).await
     };
-    let number = stored.map_err(|failure| failure.with_note(draft.keep(name.as_str())))?;
+    let number = stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str())))?;
     Ok(out::text(rotate::line(name.as_str(), number))?)
 }
 
-/// Makes the text the next version, unless somebody else has changed the config meanwhile.
-async fn store(host: &Host, found: &Versioned, text: Vec<u8>) -> Result<u32, Failure> {
-    let value = Plaintext::of_bytes(Class::Config, "the editor", Zeroizing::new(text))?;
-    let expected = NonZeroU64::new(found.meta.version_index);
+/// Makes the text the next version, unless somebody else has changed the object since this version index.
+async fn store(
+    host: &Host,
+    class: Class,
+    (name, expected): (&str, Option<NonZeroU64>),
+    value: Plaintext,
+) -> Result<u32, Failure> {
     let rotation = Rotation { is_active: true, expected, ..Rotation::default() };
     // The connection of before has ended if the editor was open for long.
     let client = Client::connect(host).await?;
-    let values = vec![(found.name.clone(), value)];
-    let numbers = client.rotate_secrets(Class::Config, values, rotation).await?;
+    let values = vec![(name.to_owned(), value)];
+    let numbers = client.rotate_secrets(class, values, rotation).await?;
     Ok(numbers.into_iter().next().unwrap_or_default())
 }
 
 /// Waits until the editor has ended.
-fn run_editor(file: &Path) -> Result<(), EditError> {
+fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     let editor = editor(environment::of_caller);
     // The variable may hold flags, too, or a whole line for the shell.
     let line = format!("{editor} \"$@\"");
-    let ended = Command::new("sh").args(["-c", &line, &editor]).arg(file).status();
-    match ended {
+    let mut command = Command::new("sh");
+    command.args(["-c", &line, &editor]);
+    if class == Class::Secret {
+        secret::keep_traces_in(&draft.folder, &editor, &mut command);
+    }
+    match command.arg(&draft.file).status() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(EditError::Editor { editor, status }),
         Err(error) => Err(EditError::Shell(os_error(&error))),
@@ -116,9 +128,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn create(name: &str, text: &[u8]) -> Result<Self, EditError> {
-        let memory = PathBuf::from(MEMORY);
-        let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
+    fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, EditError> {
         let folder = parent.join(format!("coffer-edit-{}", chance::hex::<8>()));
         let draft = Self { file: folder.join(name), folder, is_kept: false };
         match draft.write(text) {

@@ -1,0 +1,95 @@
+//! `coffer secret edit`: as for a config, but the file is in memory or nowhere, and is never kept.
+
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::Draft;
+use super::EditError;
+use super::MEMORY;
+use super::run_editor;
+use super::store;
+use crate::client::Client;
+use crate::commands::versioned::rotate;
+use crate::context;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::out;
+use crate::plaintext::Plaintext;
+use crate::signals::Signals;
+use vault_core::versioned::Class;
+
+/// tmpfs and ramfs, as statfs(2) names them.
+const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// Has a secret edited, and prints the number of its new version.
+pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
+    let places = context::named_folder("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
+    let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
+    let before = Client::connect(host).await?.read_secret(reference).await?;
+    let name = before.name.as_str();
+    // From here on Ctrl-C is for the editor: it would end this program, and leave the file behind.
+    Signals::listen().map_err(Failure::to_start)?;
+    let draft = Draft::create(&memory, name, before.value.expose())?;
+    run_editor(&draft, Class::Secret)?;
+    let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
+    drop(draft);
+    // Editors end the last line, which would make it another password.
+    if !before.value.expose().ends_with(b"\n") {
+        value.trim_newline();
+    }
+    let number = if value.expose() == before.value.expose() {
+        0
+    } else {
+        store(host, Class::Secret, (name, NonZeroU64::new(before.version_index)), value).await?
+    };
+    Ok(out::text(rotate::line(name, number))?)
+}
+
+/// Keeps an editor's swap files and history off the disk, as far as editors can be told. Vim would write deleted lines to
+/// `~/.viminfo`.
+pub(super) fn keep_traces_in(folder: &Path, editor: &str, command: &mut Command) {
+    command.env("TMPDIR", folder).env("XDG_STATE_HOME", folder);
+    if is_vim(editor) {
+        command.args([
+            "-n",
+            "-i",
+            "NONE",
+            "-c",
+            "setlocal noundofile",
+            "-c",
+            "set nobackup nowritebackup",
+        ]);
+    }
+}
+
+/// Also under another name: `vi` and `editor` are often links to it.
+fn is_vim(editor: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let program = editor.split_whitespace().next().unwrap_or_default();
+    let real =
+        std::env::split_paths(&path).find_map(|folder| folder.join(program).canonicalize().ok());
+    let name = real.as_deref().and_then(Path::file_stem);
+    name.is_some_and(|name| name == "vim" || name == "nvim")
+}
+
+fn first_in_memory(places: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
+    let is_memory = |place: &Path| {
+        let kind =
+            rustix::fs::statfs(place).ok().and_then(|found| u32::try_from(found.f_type).ok());
+        kind.is_some_and(|kind| MEMORY_FILE_SYSTEMS.contains(&kind))
+    };
+    places.into_iter().find(|place| is_memory(place))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_file_system_is_no_place_for_a_value() {
+        let places = ["/nowhere", "/proc", MEMORY].map(PathBuf::from);
+        assert_eq!(first_in_memory(places), Some(MEMORY.into()));
+    }
+}
