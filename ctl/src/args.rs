@@ -1,5 +1,6 @@
 //! What can be typed, and nothing more: the commands take it from here, checked in form only.
 
+mod access;
 mod amount;
 mod backup;
 mod ca;
@@ -43,6 +44,12 @@ use crate::host::Choice;
 use crate::host::Reading;
 use crate::host::Said;
 use crate::limits::PASSWORD_CHARACTERS;
+pub(crate) use access::AccessCommand;
+pub(crate) use access::BindingArgs;
+pub(crate) use access::GroupCommand;
+pub(crate) use access::InviteArgs;
+pub(crate) use access::RightArgs;
+pub(crate) use access::UpdateIdentityArgs;
 pub(crate) use amount::parse_bytes;
 pub(crate) use amount::parse_cpus;
 pub(crate) use amount::parse_share;
@@ -63,6 +70,7 @@ pub(crate) use import::ImportArgs;
 pub(crate) use import::ImportCommand;
 pub(crate) use import::ImportDockerArgs;
 pub(crate) use import::ImportVaultArgs;
+pub(crate) use login::CanIArgs;
 pub(crate) use login::ContextCommand;
 pub(crate) use login::LoginArgs;
 pub(crate) use login::LoginCommand;
@@ -106,7 +114,8 @@ pub(crate) use words::parse as parse_words;
 #[derive(Debug, Parser)]
 #[command(name = "coffer", version, max_term_width = 100)]
 #[command(
-    after_help = "Start here:\n  coffer dev             shows the whole way on a throw-away cluster\n"
+    after_help = "Start here:\n  coffer dev             shows the whole way on a throw-away cluster\n  \
+                  coffer access --help   shows how to let a colleague in\n"
 )]
 struct Cli {
     /// Daemon socket to connect to
@@ -139,6 +148,9 @@ pub(crate) enum Command {
     Export(ExportArgs),
     /// Run a command on this machine with secrets in its environment
     Exec(ExecArgs),
+    /// Manage who may do what: invite people, grant and revoke rights
+    #[command(subcommand, after_help = access::GUIDE)]
+    Access(AccessCommand),
     #[command(flatten)]
     Own(LoginCommand),
     /// Manage nodes

@@ -1,5 +1,6 @@
 //! The verbs, each in its file: take what was typed, call the daemon, show the answer.
 
+mod access;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod ca;
@@ -60,6 +61,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
+        Command::Access(command) => Box::pin(access::run(&host()?, command)).await,
         Command::Own(command) => Box::pin(login_command(choice, command)).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
@@ -117,6 +119,10 @@ async fn login_command(choice: &Choice, command: LoginCommand) -> Result<(), Fai
         LoginCommand::Login(args) => login::login(choice, args).await,
         LoginCommand::Logout => login::logout(&choice.host()?).await,
         LoginCommand::Context(command) => context::run(choice, command),
+        LoginCommand::Whoami { format } => {
+            access::own::who_am_i(&choice.host()?, format.as_deref()).await
+        }
+        LoginCommand::CanI(args) => access::own::can_i(&choice.host()?, &args).await,
     }
 }
 

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::Subcommand;
+use vault_core::access::SubjectName;
 
 use super::ListArgs;
+use super::access::RightArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoginCommand {
@@ -24,6 +26,18 @@ pub(crate) enum LoginCommand {
     /// Choose the cluster that commands go to
     #[command(subcommand)]
     Context(ContextCommand),
+    /// Show who you are to the cluster, and your rights
+    #[command(after_help = "Example:\n  coffer whoami")]
+    Whoami {
+        /// Format output: 'json', or a template such as '{{.Identity}}'
+        #[arg(long)]
+        format: Option<String>,
+    },
+    /// Say whether you have a right
+    #[command(after_help = "Prints yes and exits with 0, or prints no and exits with 1.\n\n\
+                      Examples:\n  coffer can-i read secret/shop-db --explain\n  \
+                      coffer can-i write service/shop-web --as bob\n  coffer can-i read audit")]
+    CanI(CanIArgs),
 }
 
 #[derive(Debug, Args)]
@@ -37,6 +51,18 @@ pub(crate) struct LoginArgs {
     /// The line of an invitation or of 'coffer access login-line'; '-' reads it from standard input
     #[arg(value_name = "LINE|-")]
     pub(crate) line: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CanIArgs {
+    #[command(flatten)]
+    pub(crate) right: RightArgs,
+    /// Show the binding that allows it, or what is missing and who can grant it
+    #[arg(long)]
+    pub(crate) explain: bool,
+    /// Answer for another identity or group; needs the right to see access
+    #[arg(long = "as", value_name = "SUBJECT", value_parser = SubjectName::parse)]
+    pub(crate) subject: Option<SubjectName>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -2,10 +2,36 @@
 
 use proto::v1;
 use proto::v1::access_client::AccessClient;
+use vault_core::access::Kind;
+use vault_core::access::Names;
+use vault_core::access::Role;
+use vault_core::access::SubjectName;
+use vault_core::access::Verb;
 
 use super::CallError;
 use super::Channel;
 use super::Client;
+use super::filled;
+use super::not_understood;
+use crate::limits::PAGES_MAX;
+pub(crate) use proto::v1::Binding;
+pub(crate) use proto::v1::CanIResponse;
+pub(crate) use proto::v1::GrantResponse;
+pub(crate) use proto::v1::RightHolder;
+pub(crate) use proto::v1::Subject;
+pub(crate) use proto::v1::UpdateIdentityRequest as IdentityChange;
+pub(crate) use proto::v1::WhoAmIResponse;
+
+/// A binding as it is sent. An end of 0 is none.
+pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i64) -> Binding {
+    Binding {
+        subject: subject.to_string(),
+        role: role.to_string(),
+        names: names.to_string(),
+        until,
+    }
+}
+
 impl Client {
     pub(super) fn access(&self) -> AccessClient<Channel> {
         AccessClient::new(self.channel.clone())
@@ -13,5 +39,99 @@ impl Client {
 
     pub(crate) async fn logout(&self) -> Result<(), CallError> {
         self.ask(self.access().logout(v1::LogoutRequest {})).await.map(drop)
+    }
+
+    pub(crate) async fn who_am_i(&self) -> Result<WhoAmIResponse, CallError> {
+        self.ask(self.access().who_am_i(v1::WhoAmIRequest {})).await
+    }
+
+    /// Whether the caller has a right, or somebody else.
+    pub(crate) async fn can_i(
+        &self,
+        (verb, kind, name): (Verb, Kind, &str),
+        subject: Option<&SubjectName>,
+    ) -> Result<CanIResponse, CallError> {
+        let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
+        let subject = subject.map(ToString::to_string).unwrap_or_default();
+        self.ask(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
+    }
+
+    /// Those who have a right, and whether there are more.
+    pub(crate) async fn who(
+        &self,
+        (verb, kind, name): (Verb, Kind, &str),
+    ) -> Result<(Vec<RightHolder>, bool), CallError> {
+        let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
+        let answer = self.ask(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
+        Ok((answer.holders, answer.is_cut))
+    }
+
+    /// All identities and groups that the caller may see, from all pages.
+    pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
+        let (mut found, mut after) = (Vec::new(), String::new());
+        for _ in 0..PAGES_MAX {
+            let request = v1::ListAccessRequest { limit: 0, after };
+            let page = self.ask(self.access().list(request)).await?;
+            found.extend(page.subjects);
+            if page.next.is_empty() {
+                return Ok(found);
+            }
+            after = page.next;
+        }
+        Err(not_understood("the list of identities does not end"))
+    }
+
+    /// A dry run changes nothing, and is refused if the real one would be.
+    pub(crate) async fn grant(
+        &self,
+        binding: &Binding,
+        dry_run: bool,
+    ) -> Result<GrantResponse, CallError> {
+        let request = v1::GrantRequest { binding: Some(binding.clone()), dry_run };
+        self.ask(self.access().grant(request)).await
+    }
+
+    pub(crate) async fn revoke(&self, binding: &Binding) -> Result<(), CallError> {
+        let request = v1::RevokeRequest { binding: Some(binding.clone()) };
+        self.ask(self.access().revoke(request)).await.map(drop)
+    }
+
+    /// Gives the line, and until when it can be used.
+    pub(crate) async fn invite(
+        &self,
+        name: &SubjectName,
+        binding: Option<Binding>,
+        addr: String,
+    ) -> Result<(String, i64), CallError> {
+        let Binding { role, names, until, .. } = binding.unwrap_or_default();
+        let request = v1::InviteRequest { name: name.to_string(), role, names, until, addr };
+        let answer = self.ask(self.access().invite(request)).await?;
+        Ok((filled(answer.line, "the line")?, answer.invited_until))
+    }
+
+    pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
+        self.ask(self.access().update_identity(change)).await.map(drop)
+    }
+
+    pub(crate) async fn update_group(
+        &self,
+        name: &SubjectName,
+        add: &[SubjectName],
+        remove: &[SubjectName],
+    ) -> Result<(), CallError> {
+        let [add, remove] = [add, remove].map(|all| all.iter().map(ToString::to_string).collect());
+        let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
+        self.ask(self.access().update_group(request)).await.map(drop)
+    }
+
+    pub(crate) async fn remove_subject(&self, name: &str) -> Result<(), CallError> {
+        let request = v1::RemoveSubjectRequest { name: name.to_owned() };
+        self.ask(self.access().remove(request)).await.map(drop)
+    }
+
+    /// The line for those whose SSH key is known; with a new API root first, if asked to.
+    pub(crate) async fn login_line(&self, addr: String, rotate: bool) -> Result<String, CallError> {
+        let request = v1::LoginLineRequest { addr, rotate };
+        filled(self.ask(self.access().login_line(request)).await?.line, "the line")
     }
 }

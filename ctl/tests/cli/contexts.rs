@@ -80,7 +80,7 @@ fn a_login_that_has_ended_has_an_exit_code_of_its_own() {
             "your login to prod ended at 1970-01-01T00:00:01Z: run 'coffer login --context prod'\n",
         ),
         (
-            "--context test node ls",
+            "--context test can-i read audit",
             "your login to test has ended: run 'coffer login --context test'\n",
         ),
     ] {
@@ -123,8 +123,24 @@ fn what_cannot_work_is_refused_with_what_to_do() {
         ("context rm local", 1, "is built in"),
         ("--context ../x secret ls", 1, "invalid name of a context"),
         ("--context cut secret ls", 1, "run 'coffer context rm cut'"),
+        ("access login-line --rotate", 1, "give -y (--yes)"),
+        ("access grant bob reader shop*", 125, "'shop-*', not 'shop*'"),
+        ("access grant bob boss a", 125, "unknown role"),
+        ("access grant bob reader a --for 1h --until never", 125, "cannot be used with"),
+        ("access invite bob --role reader", 125, "--names"),
+        ("access invite bob --for 1h", 125, "--role"),
+        ("access update bob", 125, "--add-user"),
+        ("can-i read node/a", 125, "write 'node' alone"),
     ] {
         let run = user.types(line);
         assert!(run.code == Some(code) && run.stderr.contains(text), "{line}: {run:?}");
     }
+}
+
+#[test]
+fn the_roles_are_a_table_that_says_what_use_is_worth() {
+    let said = User::new().types("access roles").stdout;
+    let deployer =
+        "deployer    s u         s r u w x   s r w x   s         s         -         -\n";
+    assert!(said.contains(deployer) && said.contains("'use' keeps a value out of"), "{said}");
 }

@@ -1,0 +1,172 @@
+//! `coffer access`: identities, groups and bindings. The managers decide what is allowed; this only asks and tells.
+
+mod list;
+pub(crate) mod own;
+mod roles;
+mod words;
+
+use std::io;
+use std::io::IsTerminal as _;
+
+use crate::args::AccessCommand;
+use crate::args::BindingArgs;
+use crate::args::GroupCommand;
+use crate::args::InviteArgs;
+use crate::args::UpdateIdentityArgs;
+use crate::client;
+use crate::client::Binding;
+use crate::client::Client;
+use crate::client::GrantResponse;
+use crate::client::IdentityChange;
+use crate::clock;
+use crate::commands::each;
+use crate::commands::versioned::confirm;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::out;
+
+/// Why nothing is changed, as far as that is decided here.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum AccessError {
+    #[error("cancelled; nothing was changed")]
+    Cancelled,
+    #[error(
+        "replacing the API root asks first, and standard input is not a terminal; give -y (--yes) if it is meant"
+    )]
+    NobodyToAsk,
+}
+
+/// Runs one of the verbs.
+pub(crate) async fn run(host: &Host, command: AccessCommand) -> Result<(), Failure> {
+    match command {
+        AccessCommand::Invite(args) => invite(host, args).await,
+        AccessCommand::Grant { binding, end, dry_run, yes } => {
+            let until = end.seen_from(clock::now_ns()).unwrap_or(0);
+            let asks = binding.names.is_all() && !yes && io::stdin().is_terminal();
+            grant(host, &binding_of(&binding, until), dry_run, asks).await
+        }
+        AccessCommand::Revoke(args) => revoke(host, &binding_of(&args, 0)).await,
+        AccessCommand::Ls(args) => list::list(host, &args).await,
+        AccessCommand::Inspect { format, names } => {
+            list::inspect(host, format.as_deref(), &names).await
+        }
+        AccessCommand::Who { right, list } => list::who(host, &right, &list).await,
+        AccessCommand::Suspend { names } => suspend(host, &names, true).await,
+        AccessCommand::Resume { names } => suspend(host, &names, false).await,
+        AccessCommand::Update(args) => update(host, args).await,
+        AccessCommand::Group(command) => group(host, command).await,
+        AccessCommand::Rm { names } => {
+            let client = Client::connect(host).await?;
+            each::print_done(&names, async |name| client.remove_subject(name).await).await
+        }
+        AccessCommand::Roles => Ok(out::text(roles::screen())?),
+        AccessCommand::LoginLine { addr, rotate, yes } => {
+            login_line(host, addr.unwrap_or_default(), rotate, yes).await
+        }
+    }
+}
+
+fn binding_of(args: &BindingArgs, until: i64) -> Binding {
+    client::binding(&args.subject, args.role, &args.names, until)
+}
+
+async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
+    let InviteArgs { role, names, end, addr, quiet, name } = args;
+    let until = end.seen_from(clock::now_ns()).unwrap_or(0);
+    let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
+    let rights = match &binding {
+        Some(binding) => format!("{name} is {}.", words::role_over_names(binding)),
+        None => format!("To give {name} rights: coffer access grant {name} ROLE 'PREFIX-*'"),
+    };
+    let client = Client::connect(host).await?;
+    let (line, open_until) = client.invite(&name, binding, addr.unwrap_or_default()).await?;
+    if quiet {
+        return Ok(out::line(line)?);
+    }
+    Ok(out::line(format_args!(
+        "Send {name} this command, to run on a machine with coffer and an SSH key:\n\n    coffer login {line}\n\n\
+         It works once, until {}. Whoever runs it first is {name}: send it privately.\n{rights}",
+        human::to_the_second(open_until)
+    ))?)
+}
+
+/// Says what a binding reaches before it is made.
+async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Result<(), Failure> {
+    let mut client = Client::connect(host).await?;
+    out::progress(reach(&client.grant(binding, true).await?))?;
+    let (subject, what) = (&binding.subject, words::role_over_names(binding));
+    if dry_run {
+        return Ok(out::line("This was a dry run: nothing was changed.")?);
+    }
+    if asks {
+        if !confirm::is_confirmed(host, &format!("Make {subject} {what}, which is every name?")) {
+            return Err(AccessError::Cancelled.into());
+        }
+        // The connection of before has ended if the question was open for long.
+        client = Client::connect(host).await?;
+    }
+    client.grant(binding, false).await?;
+    Ok(out::line(format_args!("{subject} is now {what}."))?)
+}
+
+fn reach(answer: &GrantResponse) -> String {
+    let count = |count, one, many| format!("{count} {}", if count == 1 { one } else { many });
+    format!(
+        "This is for {}. Today its names fit {}, {} and {}.",
+        count(answer.identities, "identity", "identities"),
+        count(answer.secrets, "secret", "secrets"),
+        count(answer.configs, "config", "configs"),
+        count(answer.services, "service", "services"),
+    )
+}
+
+async fn revoke(host: &Host, binding: &Binding) -> Result<(), Failure> {
+    Client::connect(host).await?.revoke(binding).await?;
+    let what = words::role_over_names(binding);
+    Ok(out::line(format_args!("{} is no longer {what}.", binding.subject))?)
+}
+
+async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let change = |name: &str| IdentityChange {
+        name: name.to_owned(),
+        suspended: Some(suspended),
+        ..IdentityChange::default()
+    };
+    each::print_done(names, async |name| client.update_identity(change(name)).await).await
+}
+
+async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
+    let change = IdentityChange {
+        name: args.name.to_string(),
+        suspended: None,
+        until: args.end.seen_from(clock::now_ns()),
+        add_user: args.add_user.unwrap_or_default(),
+        remove_login: args.rm_login.unwrap_or_default(),
+    };
+    Client::connect(host).await?.update_identity(change).await?;
+    Ok(out::line(args.name)?)
+}
+
+async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
+    let (group, add, remove) = match command {
+        GroupCommand::Add(args) => (args.group, args.members, Vec::new()),
+        GroupCommand::Rm(args) => (args.group, Vec::new(), args.members),
+    };
+    Client::connect(host).await?.update_group(&group, &add, &remove).await?;
+    Ok(out::line(group)?)
+}
+
+async fn login_line(host: &Host, addr: String, rotate: bool, yes: bool) -> Result<(), Failure> {
+    if rotate && !yes {
+        if !io::stdin().is_terminal() {
+            return Err(AccessError::NobodyToAsk.into());
+        }
+        let question = "All logins will end, and everybody will need the new line. Go on?";
+        if !confirm::is_confirmed(host, question) {
+            return Err(AccessError::Cancelled.into());
+        }
+    }
+    Ok(out::line(Client::connect(host).await?.login_line(addr, rotate).await?)?)
+}

@@ -1,0 +1,179 @@
+//! `coffer access ls`, `inspect` and `who`: what the managers let the caller see of others' rights.
+
+use serde_json::Value;
+use serde_json::json;
+use vault_core::access::SubjectName;
+
+use super::words;
+use crate::args::ListArgs;
+use crate::args::RightArgs;
+use crate::client::Client;
+use crate::client::RightHolder;
+use crate::client::Subject;
+use crate::clock;
+use crate::exit;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::inspect::Shape;
+use crate::listing::Column;
+use crate::listing::Format;
+use crate::listing::Listing;
+use crate::listing::Row;
+use crate::listing::hidden;
+use crate::listing::shown;
+use crate::objects::Labels;
+use crate::out;
+
+const SUBJECT_COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Type", "TYPE"),
+    shown("Status", "STATUS"),
+    shown("Groups", "GROUPS"),
+    shown("Bindings", "BINDINGS"),
+    hidden("Logins", "LOGINS"),
+    hidden("Sessions", "SESSIONS"),
+];
+
+const HOLDER_COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Role", "ROLE"),
+    shown("Names", "NAMES"),
+    shown("Ends", "ENDS"),
+    shown("How", "HOW"),
+];
+
+/// A name that is not in the list.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("identity or group {0} not found, or not yours to see: 'coffer access ls' lists them")]
+struct NotListed(SubjectName);
+
+/// One line for each identity and group.
+pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let subjects = Client::connect(host).await?.subjects().await?;
+    let now_ns = clock::now_ns();
+    let rows = subjects.iter().map(|subject| subject_row(subject, now_ns)).collect();
+    Ok(out::text(Listing { columns: SUBJECT_COLUMNS, rows }.render(&format)?)?)
+}
+
+fn subject_row(subject: &Subject, now_ns: i64) -> Row {
+    let bindings: Vec<_> = subject.bindings.iter().map(words::role_over_names).collect();
+    let cells = vec![
+        subject.name.clone(),
+        kind(subject).to_owned(),
+        status(subject, now_ns),
+        subject.groups.join(", "),
+        bindings.join(", "),
+        subject.logins.join(", "),
+        subject.sessions.to_string(),
+    ];
+    Row { cells, labels: Labels::new(), mark: "" }
+}
+
+fn kind(subject: &Subject) -> &'static str {
+    if subject.is_group { "group" } else { "identity" }
+}
+
+/// Empty for groups, and for callers who are not told: only those who see all access get an identity's ID.
+fn status(subject: &Subject, now_ns: i64) -> String {
+    let word = match subject {
+        Subject { is_group: true, .. } => "",
+        Subject { is_suspended: true, .. } => "suspended",
+        Subject { until, .. } if (1..=now_ns).contains(until) => "ended",
+        Subject { invited_until, .. } if *invited_until > now_ns => "invited",
+        Subject { id, .. } if id.is_empty() => "",
+        Subject { logins, .. } if logins.is_empty() => "no login",
+        Subject { until: 0, .. } => "active",
+        Subject { until, .. } => return format!("until {}", human::to_the_second(*until)),
+    };
+    word.to_owned()
+}
+
+/// All that is told of some of them.
+pub(super) async fn inspect(
+    host: &Host,
+    format: Option<&str>,
+    names: &[SubjectName],
+) -> Result<(), Failure> {
+    let shape = Shape::parse(format)?;
+    let all = Client::connect(host).await?.subjects().await?;
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    for name in names {
+        match all.iter().find(|subject| subject.name == name.as_str()) {
+            Some(subject) => found.push(document(subject, &all)),
+            None => errors.push(NotListed(name.clone())),
+        }
+    }
+    out::text(shape.render(found)?)?;
+    exit::all(errors)
+}
+
+fn document(subject: &Subject, all: &[Subject]) -> Value {
+    let members = all.iter().filter(|one| one.groups.contains(&subject.name));
+    json!({
+        "ID": subject.id,
+        "Name": subject.name,
+        "Type": kind(subject),
+        "Bindings": words::fields(&subject.bindings),
+        "Groups": subject.groups,
+        "Members": members.map(|one| one.name.as_str()).collect::<Vec<_>>(),
+        "Logins": subject.logins,
+        "Sessions": subject.sessions,
+        "Suspended": subject.is_suspended,
+        "Until": words::end_field(subject.until),
+        "InvitedUntil": words::end_field(subject.invited_until),
+    })
+}
+
+/// One line for each who has a right.
+pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let (holders, is_cut) = Client::connect(host).await?.who(right.parts()).await?;
+    let rows = holders.into_iter().map(holder_row).collect();
+    out::text(Listing { columns: HOLDER_COLUMNS, rows }.render(&format)?)?;
+    if format == Format::Table {
+        out::line("\nRoot on a manager may always do everything.")?;
+    }
+    if is_cut {
+        return Err(Failure::new(
+            "there are more than these: 'coffer access ls' lists all bindings",
+        ));
+    }
+    Ok(())
+}
+
+fn holder_row(holder: RightHolder) -> Row {
+    let binding = holder.binding.unwrap_or_default();
+    let by = if binding.subject == holder.subject {
+        "own binding".to_owned()
+    } else {
+        format!("group {}", binding.subject)
+    };
+    let how = if holder.by_use { format!("{by}, through a service that it deploys") } else { by };
+    let cells =
+        vec![holder.subject, binding.role, binding.names, words::end_cell(binding.until), how];
+    Row { cells, labels: Labels::new(), mark: "" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_says_whether_an_identity_can_log_in() {
+        let (id, logins) = ("i".to_owned(), vec!["host-1:1000".to_owned()]);
+        let active = || Subject { id: id.clone(), logins: logins.clone(), ..Subject::default() };
+        for (subject, expected) in [
+            (active(), "active"),
+            (Subject { is_suspended: true, until: 1, ..active() }, "suspended"),
+            (Subject { until: 5, ..active() }, "ended"),
+            (Subject { until: 2 * human::NS_PER_SEC, ..active() }, "until 1970-01-01T00:00:02Z"),
+            (Subject { invited_until: 6, ..active() }, "invited"),
+            (Subject { invited_until: 5, logins: Vec::new(), ..active() }, "no login"),
+            (Subject::default(), ""),
+        ] {
+            assert_eq!(status(&subject, 5), expected);
+        }
+    }
+}

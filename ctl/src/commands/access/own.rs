@@ -1,0 +1,146 @@
+//! `coffer whoami` and `can-i`: what the managers take the caller for, and why they would say yes or no.
+
+use serde_json::Value;
+use serde_json::json;
+use vault_core::access::Kind;
+use vault_core::access::Verb;
+
+use super::words;
+use crate::args::CanIArgs;
+use crate::client::CanIResponse;
+use crate::client::Client;
+use crate::client::WhoAmIResponse;
+use crate::context::LOCAL;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::lines::LineFormat;
+use crate::out;
+
+/// The answer is no.
+const CODE_NO: u8 = 1;
+
+/// Shows the caller's identity, login and bindings.
+pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Failure> {
+    let format = LineFormat::parse(format)?;
+    let own = Client::connect(host).await?.who_am_i().await?;
+    let context = host.context().map_or(LOCAL, |context| context.name.as_str());
+    Ok(out::line(format.render(&fields(&own, context), || screen(&own, context))?)?)
+}
+
+fn screen(own: &WhoAmIResponse, context: &str) -> String {
+    let identity = match own.identity.as_str() {
+        "" if own.is_root => "root".to_owned(),
+        "" => "none".to_owned(),
+        name if own.is_suspended => format!("{name} (suspended)"),
+        name => name.to_owned(),
+    };
+    let with_end = |text: &str, until: i64| match until {
+        0 => text.to_owned(),
+        until => format!("{text}, until {}", words::end_cell(until)),
+    };
+    let groups = if own.groups.is_empty() { "none".to_owned() } else { own.groups.join(", ") };
+    format!(
+        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}",
+        with_end(&identity, own.identity_until),
+        with_end(&own.login, own.session_until),
+        own.cluster_id,
+        rights(own).join("\n           ")
+    )
+}
+
+fn rights(own: &WhoAmIResponse) -> Vec<String> {
+    if own.is_root {
+        return vec!["all: root on a manager needs no binding".to_owned()];
+    }
+    if own.bindings.is_empty() {
+        return vec!["none: ask an admin for 'coffer access grant'".to_owned()];
+    }
+    let lines = own.bindings.iter().map(|binding| match words::role_over_names(binding) {
+        what if binding.subject == own.identity => what,
+        what => format!("{what}, by group {}", binding.subject),
+    });
+    lines.collect()
+}
+
+fn fields(own: &WhoAmIResponse, context: &str) -> Value {
+    json!({
+        "Identity": own.identity,
+        "Login": own.login,
+        "Context": context,
+        "ClusterID": own.cluster_id,
+        "Root": own.is_root,
+        "Suspended": own.is_suspended,
+        "Groups": own.groups,
+        "Bindings": words::fields(&own.bindings),
+        "SessionUntil": words::end_field(own.session_until),
+        "IdentityUntil": words::end_field(own.identity_until),
+    })
+}
+
+/// Says yes or no, and ends accordingly.
+pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let answer = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
+    // The exit code is the answer, also if nobody reads.
+    out::progress(if answer.allowed { "yes" } else { "no" })?;
+    if args.explain {
+        let subject = match &args.subject {
+            Some(subject) => subject.to_string(),
+            None if answer.allowed => String::new(),
+            None => client.who_am_i().await?.identity,
+        };
+        out::progress(explanation(&answer, args.right.parts(), &subject))?;
+    }
+    if answer.allowed { Ok(()) } else { Err(Failure::said(CODE_NO)) }
+}
+
+fn explanation(
+    answer: &CanIResponse,
+    (verb, kind, name): (Verb, Kind, &str),
+    subject: &str,
+) -> String {
+    match (&answer.binding, answer.allowed) {
+        (Some(binding), true) => {
+            return format!("{} is {}.", binding.subject, words::role_over_names(binding));
+        }
+        (None, true) => return "Root on a manager may always do everything.".to_owned(),
+        (_, false) => {}
+    }
+    let Some(smallest) = answer.roles.first() else {
+        return format!("No role has the right '{verb}' on {kind}: see 'coffer access roles'.");
+    };
+    let (over, names) = match (kind.has_names(), verb) {
+        (true, _) => (name, name),
+        (false, Verb::See) => ("any names", "PREFIX-*"),
+        (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove) => ("*", "*"),
+    };
+    let subject = if subject.is_empty() { "IDENTITY" } else { subject };
+    let granters = answer.granters.iter().map(String::as_str).chain(["root on a manager"]);
+    format!(
+        "It needs one of these roles over {over}: {}.\nWho can grant it: {}.\n\n    \
+         coffer access grant {subject} {smallest} '{names}'",
+        answer.roles.join(", "),
+        granters.collect::<Vec<_>>().join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_no_says_what_is_missing_and_who_can_help() {
+        let roles = ["reader", "admin"].map(str::to_owned).to_vec();
+        let no = CanIResponse { roles, granters: vec!["lea".to_owned()], ..Default::default() };
+        assert_eq!(
+            explanation(&no, (Verb::Read, Kind::Secret, "shop-db"), "bob"),
+            "It needs one of these roles over shop-db: reader, admin.\n\
+             Who can grant it: lea, root on a manager.\n\n    \
+             coffer access grant bob reader 'shop-db'"
+        );
+        assert_eq!(
+            explanation(&CanIResponse::default(), (Verb::Use, Kind::Node, ""), "bob"),
+            "No role has the right 'use' on node: see 'coffer access roles'."
+        );
+    }
+}

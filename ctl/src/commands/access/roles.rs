@@ -1,0 +1,44 @@
+//! `coffer access roles`: the table that the managers decide by.
+
+use vault_core::access::Kind;
+use vault_core::access::Role;
+use vault_core::access::Verb;
+
+use crate::table;
+
+const LEGEND: &str = "
+s  see     the name and state of an object, never a value
+r  read    a value; a service's command, environment and logs; the audit log
+u  use     give a secret or config to a service
+w  write   create and change; for access: grant and revoke
+x  remove
+
+Nodes, the cluster and the audit log have no names: any binding gives 'see' on them, and only a
+binding over '*' gives more.
+
+'use' keeps a value out of terminals and CI logs. It does not keep it from somebody who may choose
+the command that a service runs. And whoever may write a service can run commands on the nodes.
+";
+
+/// The table, and what its letters mean.
+pub(super) fn screen() -> String {
+    let kinds = Kind::ALL.iter().map(|kind| kind.as_str().to_uppercase());
+    let mut rows = vec![["ROLE".to_owned()].into_iter().chain(kinds).collect()];
+    for role in Role::ALL {
+        let cells = Kind::ALL.iter().map(|kind| cell(*role, *kind));
+        rows.push([role.to_string()].into_iter().chain(cells).collect());
+    }
+    table::layout(&rows) + LEGEND
+}
+
+fn cell(role: Role, kind: Kind) -> String {
+    let letter = |verb: &Verb| match verb {
+        Verb::See => "s",
+        Verb::Read => "r",
+        Verb::Use => "u",
+        Verb::Write => "w",
+        Verb::Remove => "x",
+    };
+    let held: Vec<_> = Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(letter).collect();
+    if held.is_empty() { "-".to_owned() } else { held.join(" ") }
+}

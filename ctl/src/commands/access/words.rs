@@ -1,0 +1,32 @@
+//! A binding as people and scripts read it.
+
+use serde_json::Value;
+use serde_json::json;
+
+use crate::client::Binding;
+use crate::human;
+
+/// `developer over shop-*`, with its end if it has one.
+pub(super) fn role_over_names(binding: &Binding) -> String {
+    let Binding { role, names, until, .. } = binding;
+    match *until {
+        0 => format!("{role} over {names}"),
+        until => format!("{role} over {names} until {}", human::to_the_second(until)),
+    }
+}
+
+/// An end in a table.
+pub(super) fn end_cell(until: i64) -> String {
+    if until == 0 { "never".to_owned() } else { human::to_the_second(until) }
+}
+
+/// An end in JSON: `null` for none.
+pub(super) fn end_field(until: i64) -> Value {
+    (until != 0).then(|| human::rfc3339(until)).into()
+}
+
+/// Bindings in JSON.
+pub(super) fn fields(bindings: &[Binding]) -> Value {
+    let one = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": end_field(*until)});
+    bindings.iter().map(one).collect()
+}
