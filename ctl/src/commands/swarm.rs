@@ -24,6 +24,9 @@ use crate::out;
 /// What stands above the reason.
 const SWARM_WITHOUT_EXTERNAL: &str = "This node is a manager of a new swarm, whose managers sign by a root of their own. \
     Change that once the external CA signs: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
+/// What a new cluster's founder is told below Swarm's own text.
+const FIRST_PERSON: &str = "\nTo let a person in from another machine, run \"coffer access invite NAME --role admin --names '*'\".\n\
+    That needs a manager with --api-addr: see 'coffer access --help'.";
 /// A token has 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
@@ -67,6 +70,7 @@ pub(crate) async fn init(
         made.worker_token = client.join_tokens().await?.worker;
     }
     out::line(init_text(&made))?;
+    out::line(FIRST_PERSON)?;
     match &made.unlock_key {
         Some(key) => Ok(out::line(format_args!("\n{}", unlock_text(key)))?),
         None => Ok(()),

@@ -24,7 +24,9 @@ fn init_and_join_token_print_swarms_texts() {
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
     let init = format!(
         "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}\
-         To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n"
+         To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\n\
+         To let a person in from another machine, run \"coffer access invite NAME --role admin --names '*'\".\n\
+         That needs a manager with --api-addr: see 'coffer access --help'.\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init));
     let again = "Error response from daemon: This node is already part of a swarm.\n";
@@ -76,9 +78,7 @@ fn autolock_is_shown_in_swarms_texts() {
         )
     };
     let init = fake.run(&["swarm", "init", "--autolock"], b"");
-    assert!(
-        init.stdout.ends_with(&format!("follow the instructions.\n\n{}", unlock("SWMKEY-1-k")))
-    );
+    assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock("SWMKEY-1-k"))));
     let on = fake.run(&["swarm", "update", "--autolock=true"], b"");
     assert_eq!(on.stdout, format!("Swarm updated.\n{}", unlock("SWMKEY-1-k")));
     assert!(on.stderr.contains("Old copies of this disk still hold the CA's key"), "{}", on.stderr);
