@@ -1,5 +1,7 @@
 //! `coffer run`: a service of one task in the foreground. Its output is this program's, and so is its end.
 
+mod name;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,6 +62,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     if constraints.is_empty() {
         constraints.push(format!("node.id=={}", client.status().await?.node_id));
     }
+    let is_named = args.name.is_some();
     let name = args.name.unwrap_or_else(|| format!("run-{}", chance::hex::<4>()));
     let settings = SettingArgs {
         workdir: args.workdir,
@@ -79,7 +82,11 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     // A rotation does not begin it anew.
     task.settle_follow(Follow::Pinned);
     let mut signals = Signals::listen().map_err(Failure::to_start)?;
-    let id = client.create_service(&spec).await?;
+    let id = if is_named {
+        client.create_service(&spec).await?
+    } else {
+        Box::pin(name::create_service(host, &client, spec)).await?
+    };
     let ended = Box::pin(attend(&client, &id, &mut signals)).await;
     // Whatever came of it, nothing of it stays.
     let removed = client.remove_service(&id).await;

@@ -1,0 +1,75 @@
+//! The service of `coffer run` needs a name that its caller may write: `shop-run-...` for a developer over `shop-*`.
+
+use vault_core::access::Kind;
+use vault_core::access::Names;
+use vault_core::access::Role;
+use vault_core::access::Verb;
+use vault_core::name::ServiceName;
+use vault_core::service::ServiceSpec;
+
+use crate::client::Binding;
+use crate::client::CallError;
+use crate::client::Client;
+use crate::client::Refusal;
+use crate::host::Host;
+
+/// Creates a service whose name was made up. On the socket most callers may use any name, and are asked for no rights first.
+pub(super) async fn create_service(
+    host: &Host,
+    client: &Client,
+    spec: ServiceSpec,
+) -> Result<String, CallError> {
+    let mut refused = None;
+    if host.context().is_none() {
+        match client.create_service(&spec).await {
+            Err(error @ CallError::Refused { refusal: Refusal::Permission, .. }) => {
+                refused = Some(error);
+            }
+            created => return created,
+        }
+    }
+    match (prefixed(&spec.name, &client.who_am_i().await?.bindings), refused) {
+        (Some(name), _) => client.create_service(&ServiceSpec { name, ..spec }).await,
+        (None, Some(error)) => Err(error),
+        (None, None) => client.create_service(&spec).await,
+    }
+}
+
+/// The name behind the shortest prefix under which a service can be made and removed again. Nothing if no prefix is needed, or
+/// none helps.
+fn prefixed(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
+    let runs =
+        |role: Role| role.has(Verb::Write, Kind::Service) && role.has(Verb::Remove, Kind::Service);
+    let usable = bindings.iter().filter(|binding| Role::parse(&binding.role).is_ok_and(runs));
+    let patterns = usable.filter_map(|binding| Names::parse(&binding.names).ok());
+    let named = patterns.filter_map(|names| {
+        let prefix = names.as_str().strip_suffix('*')?;
+        ServiceName::parse(&format!("{prefix}{name}")).ok()
+    });
+    named.min_by_key(|one| one.as_str().len()).filter(|one| one != name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_made_up_name_fits_the_names_of_who_may_run_services() {
+        for (held, expected) in [
+            (&[("developer", "shop-*")][..], Some("shop-run-1")),
+            (&[("reader", "a-*"), ("operator", "*"), ("deployer", "shop_*")], Some("shop_run-1")),
+            (&[("developer", "shop-*"), ("admin", "*")], None),
+            (&[("developer", "shop-db")], None),
+            (&[], None),
+        ] {
+            let binding = |(role, names): &(&str, &str)| Binding {
+                role: (*role).to_owned(),
+                names: (*names).to_owned(),
+                ..Binding::default()
+            };
+            let bindings: Vec<_> = held.iter().map(binding).collect();
+            let name = prefixed(&ServiceName::parse("run-1").unwrap(), &bindings);
+            assert_eq!(name.as_ref().map(ServiceName::as_str), expected, "{held:?}");
+        }
+    }
+}
