@@ -297,12 +297,28 @@ pub(crate) struct AuditRecord {
     pub(crate) client: Option<ClientHolder>,
     /// How many calls it stands for.
     pub(crate) times: u32,
+    /// Empty for a caller without one.
+    pub(crate) identity: String,
+    /// The session or SSH key of a caller on another machine.
+    pub(crate) login: String,
+    /// The binding that allowed the call.
+    pub(crate) binding: String,
+    /// What changed about access, or the right that was missing.
+    pub(crate) detail: String,
 }
+
+/// The user that managers record for whoever came over the network.
+pub(crate) const REMOTE_UID: u32 = u32::MAX - 1;
 
 impl AuditRecord {
     /// Whether the cluster did this by itself.
     pub(crate) fn has_no_caller(&self) -> bool {
-        self.call.is_empty() && self.pid == 0 && self.client.is_none()
+        self.call.is_empty() && self.pid == 0 && !self.is_remote()
+    }
+
+    /// Whether the caller was on another machine, so that its user and process are not known.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.client.is_some() || (self.uid, self.pid) == (REMOTE_UID, 0)
     }
 }
 

@@ -163,6 +163,10 @@ pub(super) fn audit_record(wire: v1::AuditRecord) -> Result<AuditRecord, CallErr
         client: (!wire.client_serial.is_empty())
             .then_some(ClientHolder { name: wire.client, serial: wire.client_serial }),
         times: wire.times.max(1),
+        identity: wire.identity,
+        login: wire.login,
+        binding: wire.binding,
+        detail: wire.detail,
     })
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn tail(host: &Host, args: &TailArgs, changes: bool) -> Result<
     let client = Client::connect(host).await?;
     let mut records = client.audit(args.lines, args.follow, changes).await?;
     if format == LineFormat::Plain {
-        out::line(in_columns(["TIME", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"]))?;
+        out::line(in_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"]))?;
     }
     while let Some(record) = records.next().await? {
         out::line(format.render(&fields(&record), || plain(&record))?)?;
@@ -47,8 +47,8 @@ pub(crate) async fn tail(host: &Host, args: &TailArgs, changes: bool) -> Result<
 }
 
 /// Records come one by one, so that the widths are those of what is usual.
-fn in_columns([time, uid, pid, call, outcome, objects]: [&str; 6]) -> String {
-    format!("{time:<30}   {uid:<7}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}")
+fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
+    format!("{time:<30}   {who:<17}   {uid:<7}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}")
 }
 
 fn plain(record: &AuditRecord) -> String {
@@ -63,12 +63,30 @@ fn plain(record: &AuditRecord) -> String {
         [uid, pid] = ["-", "-"].map(str::to_owned);
         call = ISSUED;
     }
+    if record.is_remote() {
+        [uid, pid] = ["remote", "-"].map(str::to_owned);
+    }
+    let notes = [("", &record.detail), ("binding: ", &record.binding), ("by ", &record.login)];
+    for (label, note) in notes.into_iter().filter(|(_, note)| !note.is_empty()) {
+        objects = format!("{objects}   {label}{note}");
+    }
     if let Some(ClientHolder { name, serial }) = &record.client {
         // The name comes last: whoever chose it cannot write into another column.
-        [uid, pid] = ["remote", "-"].map(str::to_owned);
         objects = format!("{objects}   by certificate {serial} {name}");
     }
-    out::printable(&in_columns([&time, &uid, &pid, call, &record.outcome, objects.trim()]))
+    let who = who(record);
+    out::printable(&in_columns([&time, &who, &uid, &pid, call, &record.outcome, objects.trim()]))
+}
+
+/// Root has no identity, and is told apart by the manager that it called.
+fn who(record: &AuditRecord) -> String {
+    let is_root = record.uid == 0 && !record.is_remote() && !record.has_no_caller();
+    match record.identity.as_str() {
+        "" if is_root && record.node.is_empty() => "root".to_owned(),
+        "" if is_root => format!("root@{}", record.node.chars().take(SHORT_ID).collect::<String>()),
+        "" => "-".to_owned(),
+        identity => identity.to_owned(),
+    }
 }
 
 fn short(objects: &[String]) -> String {
@@ -96,6 +114,10 @@ fn fields(record: &AuditRecord) -> Value {
         "Client": record.client.as_ref().map_or("", |client| &client.name),
         "ClientSerial": record.client.as_ref().map_or("", |client| &client.serial),
         "Times": record.times,
+        "Identity": record.identity,
+        "Login": record.login,
+        "Binding": record.binding,
+        "Detail": record.detail,
     })
 }
 
@@ -197,12 +219,16 @@ mod tests {
             node: "n1".to_owned(),
             client: None,
             times: 1,
+            identity: String::new(),
+            login: String::new(),
+            binding: String::new(),
+            detail: String::new(),
         }
     }
 
     #[test]
     fn a_record_is_one_line_however_many_objects_it_has() {
-        let start = "1970-01-01T00:00:01.500000000Z   0         4194304   Secrets/Create            \
+        let start = "1970-01-01T00:00:01.500000000Z   root@n1             0         4194304   Secrets/Create            \
                      OK                   ";
         for (objects, expected) in
             [(0, ""), (1, "id1"), (3, "id1,id2,id3"), (5, "id1,id2,id3 and 2 more")]
@@ -217,7 +243,8 @@ mod tests {
             fields(&record(1)).to_string(),
             "{\"Number\":5,\"Time\":\"1970-01-01T00:00:01.500000000Z\",\"UID\":0,\"PID\":4194304,\
              \"Call\":\"/coffer.v1.Secrets/Create\",\"Outcome\":\"OK\",\"Objects\":[\"id1\"],\
-             \"RequestID\":\"ab\",\"Index\":9,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1}"
+             \"RequestID\":\"ab\",\"Index\":9,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1,\
+             \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\"}"
         );
     }
 
@@ -225,7 +252,7 @@ mod tests {
     fn a_caller_on_another_machine_is_named_behind_everything_else() {
         let client = |name: &str| ClientHolder { name: name.to_owned(), serial: "4A3F".to_owned() };
         let remote = AuditRecord { client: Some(client("laptop")), ..record(1) };
-        let start = "1970-01-01T00:00:01.500000000Z   remote    -         Secrets/Create            \
+        let start = "1970-01-01T00:00:01.500000000Z   -                   remote    -         Secrets/Create            \
                      OK                   ";
         assert_eq!(plain(&remote), format!("{start}id1   by certificate 4A3F laptop"));
         assert_eq!(fields(&remote)["Client"], "laptop");
@@ -240,10 +267,21 @@ mod tests {
     }
 
     #[test]
+    fn a_person_is_shown_with_the_login_and_the_binding() {
+        let [identity, login, binding, detail] =
+            ["lea", "session 3f", "lea admin shop-*", "grant bob reader shop-*"].map(str::to_owned);
+        let uid = crate::objects::REMOTE_UID;
+        let line =
+            plain(&AuditRecord { identity, login, binding, detail, uid, pid: 0, ..record(0) });
+        assert!(line.contains("Z   lea                 remote    -   "), "{line}");
+        let end = "   grant bob reader shop-*   binding: lea admin shop-*   by session 3f";
+        assert!(line.ends_with(end), "{line}");
+    }
+
+    #[test]
     fn what_nobody_called_for_is_not_said_to_be_roots() {
         let issued = AuditRecord { uid: 0, pid: 0, call: String::new(), ..record(1) };
-        let start =
-            "1970-01-01T00:00:01.500000000Z   -         -         certificate issued        ";
+        let start = "1970-01-01T00:00:01.500000000Z   -                   -         -         certificate issued        ";
         assert_eq!(plain(&issued), format!("{start}OK                   id1"));
         assert_eq!(
             (&fields(&issued)["UID"], &fields(&issued)["PID"]),

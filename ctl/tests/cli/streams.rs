@@ -176,10 +176,10 @@ fn record(number: u64, outcome: u32) -> v1::AuditRecord {
 fn the_last_records_are_a_table_or_json() {
     let fake = Fake::start();
     fake.kept().records = vec![record(1, 0), record(2, 5)];
-    let header = "TIME                             UID       PID       CALL                      OUTCOME              OBJECTS\n";
+    let header = "TIME                             WHO                 UID       PID       CALL                      OUTCOME              OBJECTS\n";
     let row = |outcome| {
         format!(
-            "2026-11-20T20:31:12.000000000Z   1000      77        Secrets/Create            {outcome:<18}   i\n"
+            "2026-11-20T20:31:12.000000000Z   -                   1000      77        Secrets/Create            {outcome:<18}   i\n"
         )
     };
     let table = [header.to_owned(), row("OK"), row("NotFound")].concat();
@@ -189,7 +189,8 @@ fn the_last_records_are_a_table_or_json() {
     let json = fake.run(&["audit", "tail", "-n", "1", "--format", "json"], b"");
     let expected = "{\"Number\":2,\"Time\":\"2026-11-20T20:31:12.000000000Z\",\"UID\":1000,\"PID\":77,\
                     \"Call\":\"/coffer.v1.Secrets/Create\",\"Outcome\":\"NotFound\",\"Objects\":[\"i\"],\
-                    \"RequestID\":\"ab\",\"Index\":4,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1}\n";
+                    \"RequestID\":\"ab\",\"Index\":4,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1,\
+                    \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\"}\n";
     assert_eq!(json, printed(expected));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
     let text = "cofferd ended the stream; go on with 'coffer audit tail -f'\n";
