@@ -1,0 +1,8 @@
+//! People with rights: they log in from other machines, with `coffer` and with Docker's client.
+
+#[path = "access/login.rs"]
+mod login;
+#[path = "access/people.rs"]
+mod people;
+#[path = "access/story.rs"]
+mod story;
