@@ -55,7 +55,8 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
         version.number.to_string(),
         version.labels.join(","),
         human::age(now, version.created_at),
-        format!("{}B", version.size_bytes),
+        // Those who may neither read nor write a value are not told its length.
+        if version.size_bytes == 0 { "-".to_owned() } else { format!("{}B", version.size_bytes) },
         services.join(","),
         tasks.to_string(),
     ];
