@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use proto::v1::swarm_client::SwarmClient;
 use proto::v1::{InitRequest, JoinRequest, JoinTokensRequest};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, Uid, kill_process};
+use rustix::thread::{capabilities, set_capabilities, set_thread_res_uid};
 use tokio::net::UnixStream;
 use tonic::codegen::http::Uri;
 
@@ -154,6 +155,21 @@ impl Daemon {
                 Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
             }
         }
+    }
+
+    /// A connection of another user, to a daemon that serves. Needs root.
+    pub async fn connect_as(&self, uid: u32) -> io::Result<Wire> {
+        let path = self.socket();
+        // One thread takes the user's ID, which is what the daemon is told; root's capabilities get it past the socket's mode.
+        let connecting = std::thread::spawn(move || {
+            let roots = capabilities(None)?;
+            set_thread_res_uid(Uid::ROOT, Uid::from_raw(uid), Uid::ROOT)?;
+            set_capabilities(None, roots)?;
+            std::os::unix::net::UnixStream::connect(path)
+        });
+        let stream = connecting.join().expect("it does not panic")?;
+        stream.set_nonblocking(true)?;
+        Wire::over(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock")).await
     }
 
     /// Ends the daemon by a signal, waits for its end, and starts it again in the same folders.

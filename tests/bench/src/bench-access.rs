@@ -1,0 +1,172 @@
+//! What rights cost, with 1,000 identities and 10,000 bindings: the CPU for each creation and read beside a version without them, in
+//! pairs; one decision; and a list of what one may see among 100,000 secrets. Needs root, to call as somebody else.
+
+use std::error::Error;
+use std::hint::black_box;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bench::creates::{Creator, Reader};
+use bench::daemon::{Daemon, sibling};
+use bench::figures::{Latencies, Table, median};
+use bench::load::{connections, load};
+use bench::wire::Wire;
+use clap::Parser;
+use proto::v1::access_client::AccessClient;
+use proto::v1::secrets_client::SecretsClient;
+use proto::v1::{self, GrantRequest, ListValuesRequest, RevokeRequest, UpdateIdentityRequest};
+use serde_json::json;
+use tokio::task::JoinSet;
+use vault_core::access::{Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb};
+use vault_core::id::{NodeId, ObjectId};
+use vault_core::time::Timestamp;
+
+const IDENTITIES: u32 = 1_000;
+const BINDINGS_EACH: u32 = 10;
+const FIRST_UID: u32 = 20_000;
+const CLIENTS: usize = 64;
+/// The names that the first identity's last binding reaches.
+const OWN: &str = "team0-9";
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Measures what rights cost.
+#[derive(Parser)]
+struct Args {
+    /// The daemon's program, if it is not beside this one
+    #[arg(long)]
+    cofferd: Option<PathBuf>,
+    /// The daemon of a version without rights for people
+    #[arg(long)]
+    before: PathBuf,
+    /// Seconds of each cell
+    #[arg(long, default_value_t = 2.0)]
+    secs: f64,
+    #[arg(long, default_value_t = 10)]
+    pairs: usize,
+    /// Where folders are made
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    #[arg(long)]
+    json: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let (cofferd, dir) = (args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")), std::path::absolute(&args.dir)?);
+    let mut pairs = Vec::new();
+    for pair in 0..args.pairs {
+        let mut cells = [[0.0; 2]; 2];
+        // Who comes first changes with every pair.
+        for side in [pair % 2, 1 - pair % 2] {
+            cells[side] = cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
+        }
+        pairs.push(cells);
+    }
+    let mut table = Table::new(&["what", "before us", "now us", "ratio median", "target"]);
+    for (at, what) in ["CPU for a creation", "CPU for a read"].into_iter().enumerate() {
+        let [before, now] = [0, 1].map(|side| median(pairs.iter().map(|cells| cells[side][at])));
+        let ratio = median(pairs.iter().map(|[before, now]| now[at] / before[at]));
+        table.row(vec![json!(what), json!(before), json!(now), json!(ratio), json!("1.05")]);
+    }
+    for (what, took, target) in [("a decision", decision_us()?, "2 us"), ("a list of 100, p50", list_us(&cofferd, &dir).await?, "2000 us")] {
+        table.row(vec![json!(what), json!(null), json!(took), json!(null), json!(target)]);
+    }
+    table.print(args.json);
+    Ok(())
+}
+
+/// The manager's CPU for one creation, and for one read, by somebody who is not root.
+async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Result<[f64; 2]> {
+    let daemon = Daemon::found(program, dir).await?;
+    if has_rights {
+        bind_all(&daemon).await?;
+    }
+    let config = format!("{OWN}-config");
+    Reader::new(daemon.connect().await?, &config).make(1024).await?;
+    let mut channels = Vec::new();
+    for _ in 0..connections(CLIENTS) {
+        channels.push(daemon.connect_as(FIRST_UID).await?);
+    }
+    let channels = || channels.iter().cloned().cycle().take(CLIENTS);
+    let (secs, server) = (Duration::from_secs_f64(secs), [daemon.pid()]);
+    let readers = channels().map(|channel| Reader::new(channel, &config));
+    let read = load(readers.collect(), secs, &server, &[]).await?;
+    let creators = channels().enumerate().map(|(n, channel)| Creator::new(channel, format!("{OWN}-{n}"), 1, 1024));
+    Ok([load(creators.collect(), secs, &server, &[]).await?.server_us, read.server_us])
+}
+
+fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
+    (0..BINDINGS_EACH).map(move |n| v1::Binding {
+        subject: format!("person{identity}"),
+        role: "developer".to_owned(),
+        names: format!("team{identity}-{n}-*"),
+        until: 0,
+    })
+}
+
+/// Each identity is a user of the manager, and has its rights by its own bindings alone.
+async fn bind_all(daemon: &Daemon) -> Result<()> {
+    let mut access = AccessClient::new(daemon.connect().await?);
+    for role in ["developer", "operator"] {
+        let (subject, names) = ("local:coffer".to_owned(), "*".to_owned());
+        let binding = Some(v1::Binding { subject, role: role.to_owned(), names, until: 0 });
+        access.revoke(RevokeRequest { binding }).await?;
+    }
+    let mut swarm = v1::swarm_client::SwarmClient::new(daemon.connect().await?);
+    let node = swarm.inspect(v1::InspectSwarmRequest {}).await?.into_inner().node_id;
+    let mut work = JoinSet::new();
+    for identity in 0..IDENTITIES {
+        work.spawn(bind(access.clone(), identity, format!("{node}:{}", FIRST_UID + identity)));
+    }
+    Ok(work.join_all().await.into_iter().collect::<std::result::Result<(), _>>()?)
+}
+
+async fn bind(mut access: AccessClient<Wire>, identity: u32, add_user: String) -> std::result::Result<(), tonic::Status> {
+    let name = format!("person{identity}");
+    access.update_identity(UpdateIdentityRequest { name, add_user, ..Default::default() }).await?;
+    for binding in bindings_of(identity) {
+        access.grant(GrantRequest { binding: Some(binding), dry_run: false }).await?;
+    }
+    Ok(())
+}
+
+/// From a login to the answer, for each identity in turn, by its last binding.
+fn decision_us() -> Result<f64> {
+    let (mut policy, node) = (Policy::empty(), NodeId::from_entropy([1; 17]));
+    for number in 0..IDENTITIES {
+        let name = SubjectName::parse(&format!("person{number}"))?;
+        let mut identity = Identity::new(ObjectId::LEAST, name.clone());
+        identity.logins.insert(Login::User(node, FIRST_UID + number));
+        policy.put_identity(identity);
+        for binding in bindings_of(number) {
+            let (subject, names) = (name.clone(), Names::parse(&binding.names)?);
+            policy.put_binding(Binding { subject, role: Role::Developer, names, until: FOREVER });
+        }
+    }
+    let asked: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
+    let (start, count) = (Instant::now(), 1_000_000);
+    for (uid, name) in asked.iter().cycle().take(count) {
+        let rights = black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
+        assert!(rights.may(Verb::Read, Kind::Secret, name));
+    }
+    Ok(start.elapsed().as_secs_f64() * 1e6 / count as f64)
+}
+
+/// As the caller sees it, who may see a hundredth of the secrets: those whose names come last.
+async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
+    let daemon = Daemon::found(program, dir).await?;
+    bind_all(&daemon).await?;
+    for prefix in (0..99).map(|n| format!("other{n}")).chain([OWN.to_owned()]) {
+        Creator::new(daemon.connect().await?, prefix, 1_000, 64).create().await?;
+    }
+    let (mut client, mut latencies) = (SecretsClient::new(daemon.connect_as(FIRST_UID).await?), Latencies::default());
+    for _ in 0..1_000 {
+        let start = Instant::now();
+        let listed = client.list(ListValuesRequest::default()).await?.into_inner().values;
+        latencies.push(start.elapsed());
+        assert!(listed.len() == 100 && listed.iter().flat_map(|one| &one.spec).all(|one| one.name.starts_with(OWN)));
+    }
+    Ok(latencies.percentiles([0.5])[0])
+}
