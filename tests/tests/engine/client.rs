@@ -395,6 +395,7 @@ fn dockers_client_works_from_another_machine_with_a_certificate() {
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
+    node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
     // It says on its error output that it made the context.
     let run = shell(&here(lines_of_docs("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");

@@ -191,8 +191,12 @@ fn clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certific
     assert!(status.contains("silent (serial number 4A3F)"), "{status}");
     assert!(!status.contains("laptop"), "{status}");
 
+    let create = || api.ask(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
+    assert!(create().contains("403 Forbidden"), "a new cluster gives the CA's clients nothing");
+    leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
+
     // A change that goes on to the leader has its caller's name there, too.
-    let created = api.ask(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
+    let created = create();
     assert!(created.contains("201 Created"), "{created}");
     let format = "{{.Call}} {{.Client}} {{.ClientSerial}}";
     for node in [leader, follower] {
