@@ -2,7 +2,7 @@
 //!
 //! A call that went through the log is recorded when its entry is applied: its record is as safe as the
 //! entry itself. Others (reads, and what was refused before) are written together, at most `GATHER` or
-//! `GATHER_RECORDS` later. Values never come here, nor the names of objects.
+//! `GATHER_RECORDS` later. Values never come here; names only in bindings, and in rights that were missing.
 //!
 //! What one caller reads, or asks for and is refused, takes few records, however often: see `aggregate`.
 //!

@@ -468,7 +468,7 @@ impl Manager {
             return Ok(());
         }
         // The right may have been given a moment ago, on another manager.
-        Ok(judge(&self.read().await?.state)?)
+        Ok(judge(&Box::pin(self.read()).await?.state)?)
     }
 
     /// The same, where the caller named the objects.

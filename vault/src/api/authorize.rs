@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
-use vault_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
+use vault_core::access::{Call, Caller, Need, Rights, Who, may};
 use vault_core::attribution::Attribution;
 use vault_core::command::Actor;
 use vault_core::id::ObjectId;
@@ -18,7 +18,7 @@ use vault_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES
 use vault_core::places::LimitKey;
 
 use super::admission::{Admission, admit};
-use super::convert::{Admitted, Touched};
+use super::convert::{Admitted, DryRun, Touched};
 use super::errors;
 use super::listener::{Peer, Proof};
 use super::operator::logs;
@@ -31,6 +31,9 @@ use crate::raft::{Freshness, one_call};
 
 /// A signature by the longest RSA key, with the key.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
+
+/// Of a refusal in the audit.
+const DETAIL_LETTERS_MAX: usize = 255;
 
 /// For a call of an operator. Some have queues of their own, or gather an answer for a while.
 fn terms(call: Call) -> Terms {
@@ -100,13 +103,14 @@ where
             let (request, reserved) = match gate.let_in(&mut visit, request).await {
                 Ok(admitted) => admitted,
                 Err(refused) => {
-                    visit.record(&gate.daemon, refused.code(), None);
-                    return Ok(refused.into_http());
+                    let response = refused.into_http();
+                    visit.record(&gate.daemon, &response);
+                    return Ok(response);
                 }
             };
             let answer = inner.call(request);
             let response = if is_one_change { one_call(answer).await? } else { answer.await? };
-            visit.record(&gate.daemon, code_of(&response), response.extensions().get());
+            visit.record(&gate.daemon, &response);
             Ok(match reserved {
                 Some(reserved) => quota::answer(response, reserved).await,
                 None => response,
@@ -143,7 +147,7 @@ impl GateLayer {
             (body, reserved) = (metered, Some(reservation));
             let Admission { rights, newest, refused } =
                 admit(&self.daemon, actor, call, freshness).await?;
-            (visit.rights, visit.is_refused) = (rights, refused.is_some());
+            visit.rights = rights;
             refused.map_or(Ok(()), Err)?;
             if let (Freshness::Newest, Some(index)) = (freshness, newest) {
                 freshness = Freshness::AtLeast(index);
@@ -162,8 +166,6 @@ struct Visit {
     /// Whom it is counted for. Root, and the user of a daemon without root, could take the whole daemon anyway.
     key: Option<LimitKey>,
     rights: Rights,
-    /// Whether the gate refused it for a right.
-    is_refused: bool,
 }
 
 impl Visit {
@@ -189,17 +191,17 @@ impl Visit {
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
         let admitted = Admitted { actor, is_logged: Arc::default() };
-        Self { call, admitted, key, rights: Rights::default(), is_refused: false }
+        Self { call, admitted, key, rights: Rights::default() }
     }
 
     /// Counts the call, and records it unless the log has.
-    fn record(self, daemon: &Daemon, code: Code, touched: Option<&Touched>) {
+    fn record(self, daemon: &Daemon, response: &Response<Body>) {
+        let (code, touched) = (code_of(response), response.extensions().get::<Touched>());
         daemon.meters().calls.count(code.into());
         if self.admitted.is_logged.load(Ordering::Relaxed) {
             return;
         }
-        let attribution =
-            self.attribution(daemon, code, touched.and_then(|one| one.name.as_deref()));
+        let attribution = self.attribution(daemon, response);
         let key = self
             .key
             .map(|key| if let LimitKey::Address(_) = key { LimitKey::Strangers } else { key });
@@ -221,30 +223,41 @@ impl Visit {
         }
     }
 
-    fn attribution(&self, daemon: &Daemon, code: Code, name: Option<&str>) -> Option<Attribution> {
-        let (key, actor) = (self.key?, &self.admitted.actor);
+    fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
+        let mut detail = detail_of(response);
+        let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
+        if let LimitKey::Address(from) = key {
+            detail = format!("from {from} {detail}").trim_end().to_owned();
+        }
         // A call that was refused before any right was looked at has an author all the same.
-        let looked_up = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
-        let looked_up = looked_up
-            .map(|one| one.consensus().with_state(|state| state.rights(Some(actor), one.now())));
+        let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
+        let actor = Some(&self.admitted.actor);
+        let looked_up =
+            manager.map(|one| one.consensus().with_state(|state| state.rights(actor, one.now())));
         let rights = looked_up.as_ref().unwrap_or(&self.rights);
-        let (verb, kind) = match self.call.and_then(Call::who) {
-            Some(Who::Right(verb, kind)) => (Some(verb), Some(kind)),
-            Some(Who::Admin(_)) => (Some(Verb::Write), Some(Kind::Cluster)),
-            _ => (None, None),
-        };
-        let binding =
-            verb.zip(kind).filter(|_| code == Code::Ok).and_then(|(verb, kind)| match name {
-                Some(name) => rights.binding_for(&Need::new(verb, kind, name)),
-                None => rights.binding_for_some(verb, kind),
-            });
-        let detail = match (key, verb.zip(kind)) {
-            (LimitKey::Address(from), _) => format!("not logged in, from {from}"),
-            (_, Some((verb, kind))) if self.is_refused => format!("may not {verb} {kind}"),
-            _ => String::new(),
-        };
+        let right = self
+            .call
+            .and_then(Call::who)
+            .and_then(Who::right)
+            .filter(|_| code_of(response) == Code::Ok);
+        let name = response.extensions().get::<Touched>().and_then(|one| one.name.as_deref());
+        let binding = right.and_then(|(verb, kind)| match name {
+            Some(name) => rights.binding_for(&Need::new(verb, kind, name)),
+            None => rights.binding_for_some(verb, kind),
+        });
         Attribution::of(rights, binding, detail)
     }
+}
+
+/// The first sentence of a refusal for a right, which says the one that was missing. It quotes nothing but names that were checked.
+fn detail_of(response: &Response<Body>) -> String {
+    if response.extensions().get::<DryRun>().is_some() {
+        return "dry run".to_owned();
+    }
+    let is_refused = matches!(code_of(response), Code::PermissionDenied | Code::Unauthenticated);
+    let status = is_refused.then(|| Status::from_header_map(response.headers())).flatten();
+    let text = status.as_ref().and_then(|status| status.message().split(". ").next());
+    text.unwrap_or_default().chars().take(DETAIL_LETTERS_MAX).collect()
 }
 
 /// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take

@@ -38,6 +38,10 @@ pub(super) struct Admitted {
     pub is_logged: Arc<AtomicBool>,
 }
 
+/// Beside the answer of a call that only said what it would do.
+#[derive(Clone, Copy)]
+pub(super) struct DryRun;
+
 /// What an answer is about.
 #[derive(Clone)]
 pub(super) struct Touched {

@@ -326,6 +326,16 @@ impl Call {
     }
 }
 
+impl Who {
+    /// The right that it asks of people, if it is one.
+    pub fn right(self) -> Option<(Verb, Kind)> {
+        if let Self::Right(verb, kind) = self {
+            return Some((verb, kind));
+        }
+        matches!(self, Self::Admin(_)).then_some((Write, Cluster))
+    }
+}
+
 impl Caller {
     /// Whether the daemon runs as this user: everything that it has is this user's already.
     pub fn owns_daemon(self) -> bool {

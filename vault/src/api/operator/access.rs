@@ -163,13 +163,17 @@ impl Access for Daemon {
             manager.act_for(context, Action::Access(step)).await?.index
         };
         // Whoever may give it sees all of these.
-        Ok(Response::new(v1::GrantResponse {
+        let mut answer = Response::new(v1::GrantResponse {
             index,
             identities: count(state.policy().members(&binding.subject)),
             secrets: reached(&binding, Kind::Secret, state.secrets()),
             configs: reached(&binding, Kind::Config, state.configs()),
             services: reached(&binding, Kind::Service, state.services()),
-        }))
+        });
+        if dry_run {
+            answer.extensions_mut().insert(convert::DryRun);
+        }
+        Ok(answer)
     }
 
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Changed {
