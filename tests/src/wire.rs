@@ -1,12 +1,17 @@
 //! Calls on a node's socket in bytes: what no honest client sends, and more calls than one would make.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use prost::bytes::{Buf, BufMut};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Runtime;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -45,6 +50,40 @@ impl Wire {
             let socket = socket.clone();
             async move { UnixStream::connect(socket).await.map(TokioIo::new) }
         });
+        let endpoint = Endpoint::from_static("http://cofferd");
+        let channel = runtime.block_on(async { endpoint.connect_with_connector_lazy(connector) });
+        Self { runtime, channel }
+    }
+
+    /// The same to `--api-addr`, with a root to believe, a certificate and its key, all in PEM.
+    pub fn remote(addr: &str, root: &str, certificate: &str, key: &str) -> Self {
+        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(der(root)).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+        let config =
+            ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+        let config =
+            config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let tls = TlsConnector::from(Arc::new(
+            config.with_client_auth_cert(vec![der(certificate)], key).unwrap(),
+        ));
+        let addr = addr.to_owned();
+        let connector = tower::service_fn(move |_: Uri| {
+            let (addr, tls) = (addr.clone(), tls.clone());
+            async move {
+                let stream = TcpStream::connect(addr).await?;
+                stream.set_nodelay(true)?;
+                tls.connect(pki::login::SERVER_NAME.try_into().unwrap(), stream)
+                    .await
+                    .map(TokioIo::new)
+            }
+        });
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
         let endpoint = Endpoint::from_static("http://cofferd");
         let channel = runtime.block_on(async { endpoint.connect_with_connector_lazy(connector) });
         Self { runtime, channel }

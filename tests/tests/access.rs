@@ -1,5 +1,9 @@
 //! People with rights: they log in from other machines, with `coffer` and with Docker's client.
 
+#[path = "access/calls.rs"]
+mod calls;
+#[path = "access/lasting.rs"]
+mod lasting;
 #[path = "access/login.rs"]
 mod login;
 #[path = "access/people.rs"]

@@ -17,7 +17,9 @@ use proto::v1::secrets_client::SecretsClient;
 use proto::v1::{self, GrantRequest, ListValuesRequest, RevokeRequest, UpdateIdentityRequest};
 use serde_json::json;
 use tokio::task::JoinSet;
-use vault_core::access::{Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb};
+use vault_core::access::{
+    Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb,
+};
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::time::Timestamp;
 
@@ -54,13 +56,17 @@ struct Args {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let (cofferd, dir) = (args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")), std::path::absolute(&args.dir)?);
+    let (cofferd, dir) = (
+        args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")),
+        std::path::absolute(&args.dir)?,
+    );
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
         let mut cells = [[0.0; 2]; 2];
         // Who comes first changes with every pair.
         for side in [pair % 2, 1 - pair % 2] {
-            cells[side] = cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
+            cells[side] =
+                cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
         }
         pairs.push(cells);
     }
@@ -70,7 +76,10 @@ async fn main() -> Result<()> {
         let ratio = median(pairs.iter().map(|[before, now]| now[at] / before[at]));
         table.row(vec![json!(what), json!(before), json!(now), json!(ratio), json!("1.05")]);
     }
-    for (what, took, target) in [("a decision", decision_us()?, "2 us"), ("a list of 100, p50", list_us(&cofferd, &dir).await?, "2000 us")] {
+    for (what, took, target) in [
+        ("a decision", decision_us()?, "2 us"),
+        ("a list of 100, p50", list_us(&cofferd, &dir).await?, "2000 us"),
+    ] {
         table.row(vec![json!(what), json!(null), json!(took), json!(null), json!(target)]);
     }
     table.print(args.json);
@@ -93,7 +102,9 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
     let (secs, server) = (Duration::from_secs_f64(secs), [daemon.pid()]);
     let readers = channels().map(|channel| Reader::new(channel, &config));
     let read = load(readers.collect(), secs, &server, &[]).await?;
-    let creators = channels().enumerate().map(|(n, channel)| Creator::new(channel, format!("{OWN}-{n}"), 1, 1024));
+    let creators = channels()
+        .enumerate()
+        .map(|(n, channel)| Creator::new(channel, format!("{OWN}-{n}"), 1, 1024));
     Ok([load(creators.collect(), secs, &server, &[]).await?.server_us, read.server_us])
 }
 
@@ -123,7 +134,11 @@ async fn bind_all(daemon: &Daemon) -> Result<()> {
     Ok(work.join_all().await.into_iter().collect::<std::result::Result<(), _>>()?)
 }
 
-async fn bind(mut access: AccessClient<Wire>, identity: u32, add_user: String) -> std::result::Result<(), tonic::Status> {
+async fn bind(
+    mut access: AccessClient<Wire>,
+    identity: u32,
+    add_user: String,
+) -> std::result::Result<(), tonic::Status> {
     let name = format!("person{identity}");
     access.update_identity(UpdateIdentityRequest { name, add_user, ..Default::default() }).await?;
     for binding in bindings_of(identity) {
@@ -148,7 +163,8 @@ fn decision_us() -> Result<f64> {
     let asked: Vec<_> = (0..IDENTITIES).map(|n| (FIRST_UID + n, format!("team{n}-9-db"))).collect();
     let (start, count) = (Instant::now(), 1_000_000);
     for (uid, name) in asked.iter().cycle().take(count) {
-        let rights = black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
+        let rights =
+            black_box(&policy).rights_of_user(Some(Login::User(node, *uid)), Timestamp::default());
         assert!(rights.may(Verb::Read, Kind::Secret, name));
     }
     Ok(start.elapsed().as_secs_f64() * 1e6 / count as f64)
@@ -161,12 +177,16 @@ async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
     for prefix in (0..99).map(|n| format!("other{n}")).chain([OWN.to_owned()]) {
         Creator::new(daemon.connect().await?, prefix, 1_000, 64).create().await?;
     }
-    let (mut client, mut latencies) = (SecretsClient::new(daemon.connect_as(FIRST_UID).await?), Latencies::default());
+    let (mut client, mut latencies) =
+        (SecretsClient::new(daemon.connect_as(FIRST_UID).await?), Latencies::default());
     for _ in 0..1_000 {
         let start = Instant::now();
         let listed = client.list(ListValuesRequest::default()).await?.into_inner().values;
         latencies.push(start.elapsed());
-        assert!(listed.len() == 100 && listed.iter().flat_map(|one| &one.spec).all(|one| one.name.starts_with(OWN)));
+        assert!(
+            listed.len() == 100
+                && listed.iter().flat_map(|one| &one.spec).all(|one| one.name.starts_with(OWN))
+        );
     }
     Ok(latencies.percentiles([0.5])[0])
 }

@@ -67,7 +67,10 @@ fn messages_that_nest_deeply_are_refused_by_every_call() {
         for (_, _, path, who) in CALLS {
             let code = wire.code(path, message.clone());
             // The calls of nodes are not for whoever comes by the socket.
-            let is_open = matches!(who, Who::Root(_) | Who::Admin(_) | Who::Socket | Who::Right(..) | Who::Known);
+            let is_open = matches!(
+                who,
+                Who::Root(_) | Who::Admin(_) | Who::Socket | Who::Right(..) | Who::Known
+            );
             let expected = match *path {
                 // Refused before anything of it is read: this node is in a cluster.
                 "/coffer.v1.Backup/Restore" => Code::FailedPrecondition,

@@ -12,8 +12,7 @@ use proto::spec::{Grant, ServiceSpec};
 use proto::v1::secrets_client::SecretsClient;
 use proto::v1::services_client::ServicesClient;
 use proto::v1::{
-    CreateServiceRequest, CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest,
-    ValueSpec,
+    CreateServiceRequest, CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
