@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::{Request, Status};
 use vault_core::access::{AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who};
 use vault_core::command::Actor;
@@ -142,21 +142,26 @@ impl Reader {
         }
         Box::pin(stream::unfold(Some((source, self, require)), async |open| {
             let (mut source, reader, require) = open?;
-            loop {
-                let next = tokio::select! {
-                    next = source.next() => Some(next?),
-                    () = sleep(JUDGE_EVERY) => None,
-                };
-                if let Err(refused) =
-                    reader.require_majority().and_then(|()| require(&reader.rights()).or_status())
-                {
-                    return Some((Err(refused), None));
-                }
-                if let Some(next) = next {
-                    return Some((next, Some((source, reader, require))));
-                }
-            }
+            let next = reader.next_allowed(&mut source, &require).await?;
+            let rest = next.is_ok().then_some((source, reader, require));
+            Some((next, rest))
         }))
+    }
+
+    async fn next_allowed<T>(
+        &self,
+        source: &mut Answers<T>,
+        require: &(impl Fn(&Rights) -> Result<(), AccessRefusal> + Sync),
+    ) -> Option<Result<T, Status>> {
+        loop {
+            let next = timeout(JUDGE_EVERY, source.next()).await;
+            match (self.require_majority().and_then(|()| require(&self.rights()).or_status()), next)
+            {
+                (Err(refused), _) => return Some(Err(refused)),
+                (Ok(()), Ok(next)) => return next,
+                (Ok(()), Err(_)) => {}
+            }
+        }
     }
 
     /// A manager that is cut off hears of no revocation.

@@ -227,7 +227,8 @@ impl Visit {
         let mut detail = detail_of(response);
         let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
         if let LimitKey::Address(from) = key {
-            detail = format!("from {from} {detail}").trim_end().to_owned();
+            let gap = if detail.is_empty() { "" } else { ": " };
+            detail = format!("from {from}{gap}{detail}");
         }
         // A call that was refused before any right was looked at has an author all the same.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());

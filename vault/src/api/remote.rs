@@ -181,10 +181,10 @@ impl Door {
         if clients.set_trouble(trouble.clone()) {
             match trouble {
                 Some(error) if is_closed => {
-                    tracing::error!(error, "Docker's API refuses all clients of --tls-ca")
+                    tracing::error!(error, "Docker's API refuses all clients of --tls-ca");
                 }
                 Some(error) => {
-                    tracing::error!(error, "Docker's API keeps its previous certificate")
+                    tracing::error!(error, "Docker's API keeps its previous certificate");
                 }
                 None => tracing::info!("the files of Docker's API can be used again"),
             }

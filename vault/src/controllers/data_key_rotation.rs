@@ -49,7 +49,7 @@ enum RotationError {
 /// Keeps this manager's keys in step with the state; on the leader, also rotates. Until consensus ends.
 pub async fn keep_keys(manager: Arc<Manager>) {
     let missed = manager.keys().missed();
-    run_also(DataKeyRotation::default(), manager, Some(missed)).await;
+    Box::pin(run_also(DataKeyRotation::default(), manager, Some(missed))).await;
 }
 
 #[derive(Default)]

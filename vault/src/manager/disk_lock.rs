@@ -188,7 +188,7 @@ pub fn with_any<T, E>(
 pub async fn keep_lock(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
-        let seen = match follow(&manager).await {
+        let seen = match Box::pin(follow(&manager)).await {
             Ok(version) => version,
             Err(
                 FollowError::Stopped | FollowError::Call(CallError::Propose(ProposeError::Stopped)),

@@ -97,7 +97,7 @@ pub async fn init_cluster(
 
 async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Manager, FoundError> {
     let home = RealFolder::open(state_dir)?;
-    let manager = init_cluster_in(home.folder(DRAFT)?, founding, limits).await?;
+    let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, founding, limits)).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok(manager)

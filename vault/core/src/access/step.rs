@@ -311,7 +311,7 @@ impl Policy {
             let has_ended =
                 |one: &Identity| one.sessions.iter().any(|session| session.until <= now);
             self.change_identities(has_ended, |one| {
-                one.sessions.retain(|session| now < session.until)
+                one.sessions.retain(|session| now < session.until);
             });
         }
         let mut identity = self.who_logs_in(by, code, now)?.clone();

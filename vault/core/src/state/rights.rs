@@ -142,6 +142,12 @@ impl State {
         }
     }
 
+    /// Those that ended make room.
+    fn room_for_tokens(&self) -> usize {
+        let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
+        TOKENS_MAX.saturating_sub(live.count())
+    }
+
     /// What of an action is for root alone: what makes a manager or takes one away, what changes the root certificate
     /// or the unlock key, and what is as good as root on a node.
     fn root_only(&self, action: &Action) -> Option<String> {
@@ -169,14 +175,8 @@ impl State {
             Action::CreateToken(new) if new.role == Role::Manager => {
                 Some("create join tokens for managers")
             }
-            Action::CreateToken(_) => {
-                // Those that ended make room.
-                let is_live = |token: &&Arc<Token>| token.ended_at(self.clock()).is_none();
-                let live = self.tokens.iter().filter(is_live).count();
-                let left = TOKENS_MAX.saturating_sub(live);
-                (left <= TOKENS_FOR_ROOT)
-                    .then_some("create the last join tokens that there is room for")
-            }
+            Action::CreateToken(_) => (self.room_for_tokens() <= TOKENS_FOR_ROOT)
+                .then_some("create the last join tokens that there is room for"),
             Action::RevokeToken(id) => {
                 let is_managers = |token: &Arc<Token>| token.role == Role::Manager;
                 self.tokens

@@ -72,7 +72,7 @@ fn issue(
 ) -> Option<Arc<CertifiedKey>> {
     let issued = manager.api_certificate(cluster, names);
     let said = |error: &AccessError| {
-        tracing::error!(error = chain(error), "cannot make the certificate for --api-addr")
+        tracing::error!(error = chain(error), "cannot make the certificate for --api-addr");
     };
     let (key, own) = issued.inspect_err(said).ok()?;
     let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
