@@ -328,8 +328,7 @@ fn broken_advice(host: &Host) -> &'static str {
     }
 }
 
-const START_ADVICE: &str =
-    "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'";
+const START_ADVICE: &str = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
 
 fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
     let file_type = std::fs::metadata(host.path()).map(|found| found.file_type());

@@ -88,6 +88,11 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "after_another_root_a_removed_managers_disk_lets_nobody_in",
     ),
+    other(
+        "with the disk of a former manager, somebody can pose",
+        &[],
+        "a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore",
+    ),
     urgent(
         "the Docker Engine does not answer on {named}",
         &[],

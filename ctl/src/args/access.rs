@@ -17,32 +17,35 @@ use super::moment::Moment;
 /// Below the list of commands: the whole way for a newcomer.
 pub(super) const GUIDE: &str = "\
 To let a colleague read the secrets whose names begin with 'shop-':
-  1. Once, on a manager: add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or give
-     cofferd --api-addr 0.0.0.0:2376), and run 'systemctl restart coffer'.
-  2. There, as root:  coffer access invite alice --role reader --names 'shop-*'
+  1. Once, on each manager, one at a time: add COFFERD_API_ADDR=0.0.0.0:2376 to
+     /etc/default/coffer (or give cofferd --api-addr), and run 'systemctl restart coffer'.
+     That restarts the tasks of this node, too.
+  2. On one of them:  coffer access invite alice --role reader --names 'shop-*'
   3. Send alice the line that this prints. On her machine, with her SSH key:
        coffer login coffer://...
        coffer secret read shop-db
 
 A binding gives an identity or a group a role over names: '*', a prefix such as 'shop-*', or one
-name. Rights only add up. Root on a manager may always do everything.
+name. The services of a stack 'shop' are called shop_web and so on: they need 'shop_*', too.
+Rights only add up. Root on a manager may always do everything.
 
 Roles ('coffer access roles' has the table):
   reader     reads secrets and configs
   deployer   runs services and gives them secrets, but cannot read a secret directly
   developer  reads and changes secrets, configs and services
-  operator   looks after nodes and services, and sees no value
+  operator   looks after nodes, runs services, and reads their logs, but no secret or config
   auditor    sees what exists and who may do what, reads the audit log, and sees no value
-  admin      all of it, and grants it to others
+  admin      all of it, and grants it to others; over '*' also invites people
 
-The right 'use' keeps a value out of terminals and CI logs. It does not keep it from somebody who
-may choose the command that a service runs.";
+A deployer cannot run 'secret read', but can deploy a service that prints the secret: the right
+'use' keeps a value out of terminals and CI logs, not from somebody who wants it.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
     /// Let a person in: create an identity, and print the line that it logs in with once
     #[command(
         after_help = "The line can be used once, within 15 minutes. Inviting somebody again adds another SSH key.\n\
+                      --for and --until end the role; to end the identity, use 'coffer access update'.\n\
                       A manager must run with --api-addr: see 'coffer access --help'.\n\n\
                       Examples:\n  coffer access invite alice --role reader --names 'shop-*'\n  \
                       coffer access invite bob --role admin --names '*'\n  \
@@ -174,6 +177,9 @@ pub(crate) struct InviteArgs {
     /// Where the person reaches this manager [default: where it serves]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) addr: Option<String>,
+    /// Do not ask before a role over '*'
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     /// Only display the line
     #[arg(short, long)]
     pub(crate) quiet: bool,
@@ -218,7 +224,7 @@ pub(crate) struct EndArgs {
     /// End it after this time: 30m, 8h, 90d
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     lasts_ns: Option<i64>,
-    /// End it at this moment in UTC: 2027-06-30, 2027-06-30T18:00:00Z, or 'never'
+    /// End it at this moment in UTC: 2027-06-30 (when that day begins), 2027-06-30T18:00:00Z, or 'never'
     #[arg(long = "until", value_name = "MOMENT", value_parser = parse_end)]
     until_ns: Option<i64>,
 }

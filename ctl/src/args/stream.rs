@@ -51,7 +51,7 @@ fn parse_since(text: &str) -> Result<Since, FormError> {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Show the last calls and their outcomes; names and values are never in it
+    /// Show the last calls and their outcomes; objects appear by ID, and values never
     #[command(after_help = "Example:\n  coffer audit tail -n 20 -f")]
     Tail {
         #[command(flatten)]

@@ -46,8 +46,8 @@ const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
 /// Silence after which the kernel asks whether the manager is still there: routers forget a quiet stream within minutes.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
-const NETWORK_ADVICE: &str = "is the network up, and does cofferd run there with --api-addr? for this machine's own daemon, add '--context local'";
-const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the line of 'coffer access login-line', and give it to 'coffer login'";
+const NETWORK_ADVICE: &str = "is the network up, and does cofferd run there with --api-addr? if that manager is gone, ask for the line that 'coffer access login-line' prints on another one; for this machine's own daemon, add '--context local'";
+const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the line of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'";
 
 /// A manager that proved itself.
 pub(super) struct Reached {

@@ -8,6 +8,10 @@ mod words;
 use std::io;
 use std::io::IsTerminal as _;
 
+use vault_core::access::Kind;
+use vault_core::access::Names;
+use vault_core::access::Verb;
+
 use crate::args::AccessCommand;
 use crate::args::BindingArgs;
 use crate::args::GroupCommand;
@@ -46,7 +50,7 @@ pub(crate) async fn run(host: &Host, command: AccessCommand) -> Result<(), Failu
             let asks = binding.names.is_all() && !yes && io::stdin().is_terminal();
             grant(host, &binding_of(&binding, until), dry_run, asks).await
         }
-        AccessCommand::Revoke(args) => revoke(host, &binding_of(&args, 0)).await,
+        AccessCommand::Revoke(args) => revoke(host, &args).await,
         AccessCommand::Ls(args) => list::list(host, &args).await,
         AccessCommand::Inspect { format, names } => {
             list::inspect(host, format.as_deref(), &names).await
@@ -72,37 +76,50 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
 }
 
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
-    let InviteArgs { role, names, end, addr, quiet, name } = args;
+    let InviteArgs { role, names, end, addr, yes, quiet, name } = args;
+    let asks = names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
     let until = end.seen_from(clock::now_ns()).unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
         Some(binding) => format!("{name} is {}.", words::role_over_names(binding)),
         None => format!("To give {name} rights: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
+    if let Some(binding) = binding.as_ref().filter(|_| asks) {
+        confirm_all_names(host, binding)?;
+    }
     let client = Client::connect(host).await?;
-    let (line, open_until) = client.invite(&name, binding, addr.unwrap_or_default()).await?;
+    let (line, open_until) =
+        client.invite(&name, binding.clone(), addr.unwrap_or_default()).await?;
     if quiet {
         return Ok(out::line(line)?);
     }
-    Ok(out::line(format_args!(
+    out::line(format_args!(
         "Send {name} this command, to run on a machine with coffer and an SSH key:\n\n    coffer login {line}\n\n\
          It works once, until {}. Whoever runs it first is {name}: send it privately.\n{rights}",
         human::to_the_second(open_until)
-    ))?)
+    ))?;
+    let Some(binding) = binding else { return Ok(()) };
+    Ok(out::line(fitting(&client.grant(&binding, true).await?))?)
+}
+
+fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
+    let (subject, what) = (&binding.subject, words::role_over_names(binding));
+    let question = format!("Make {subject} {what}, which is every name?");
+    confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
 
 /// Says what a binding reaches before it is made.
 async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Result<(), Failure> {
     let mut client = Client::connect(host).await?;
-    out::progress(reach(&client.grant(binding, true).await?))?;
+    let reach = client.grant(binding, true).await?;
+    let people = count(reach.identities, "identity", "identities");
+    out::progress(format_args!("This is for {people}. {}", fitting(&reach)))?;
     let (subject, what) = (&binding.subject, words::role_over_names(binding));
     if dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
     if asks {
-        if !confirm::is_confirmed(host, &format!("Make {subject} {what}, which is every name?")) {
-            return Err(AccessError::Cancelled.into());
-        }
+        confirm_all_names(host, binding)?;
         // The connection of before has ended if the question was open for long.
         client = Client::connect(host).await?;
     }
@@ -110,21 +127,35 @@ async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Res
     Ok(out::line(format_args!("{subject} is now {what}."))?)
 }
 
-fn reach(answer: &GrantResponse) -> String {
-    let count = |count, one, many| format!("{count} {}", if count == 1 { one } else { many });
+fn count(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
+fn fitting(answer: &GrantResponse) -> String {
     format!(
-        "This is for {}. Today its names fit {}, {} and {}.",
-        count(answer.identities, "identity", "identities"),
+        "Today these names match {}, {} and {}.",
         count(answer.secrets, "secret", "secrets"),
         count(answer.configs, "config", "configs"),
         count(answer.services, "service", "services"),
     )
 }
 
-async fn revoke(host: &Host, binding: &Binding) -> Result<(), Failure> {
-    Client::connect(host).await?.revoke(binding).await?;
-    let what = words::role_over_names(binding);
-    Ok(out::line(format_args!("{} is no longer {what}.", binding.subject))?)
+/// Says so if other bindings still reach these names.
+async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
+    let (client, binding, subject) =
+        (Client::connect(host).await?, binding_of(args, 0), &args.subject);
+    client.revoke(&binding).await?;
+    out::line(format_args!("{subject} is no longer {}.", words::role_over_names(&binding)))?;
+    for verb in [Verb::Read, Verb::See] {
+        // Whoever revoked their own binding may not ask any more.
+        let asked = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
+        let Some(left) = asked.ok().and_then(|answer| answer.binding) else { continue };
+        let (what, by) = (words::role_over_names(&left), &left.subject);
+        return Ok(out::line(format_args!(
+            "{subject} can still {verb} these secrets, because {by} is {what}."
+        ))?);
+    }
+    Ok(())
 }
 
 async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), Failure> {
@@ -154,8 +185,17 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::Add(args) => (args.group, args.members, Vec::new()),
         GroupCommand::Rm(args) => (args.group, Vec::new(), args.members),
     };
-    Client::connect(host).await?.update_group(&group, &add, &remove).await?;
-    Ok(out::line(group)?)
+    let client = Client::connect(host).await?;
+    client.update_group(&group, &add, &remove).await?;
+    out::line(&group)?;
+    // A slip in the name makes a new group.
+    let is_unbound = |one: &client::Subject| one.name == group.as_str() && one.bindings.is_empty();
+    if !add.is_empty() && client.subjects().await.is_ok_and(|all| all.iter().any(is_unbound)) {
+        out::line(format_args!(
+            "This group has no rights yet: coffer access grant {group} ROLE 'PREFIX-*'"
+        ))?;
+    }
+    Ok(())
 }
 
 async fn login_line(host: &Host, addr: String, rotate: bool, yes: bool) -> Result<(), Failure> {

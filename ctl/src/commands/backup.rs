@@ -141,6 +141,12 @@ async fn restore(
         // Shown first: without the key a locked disk is lost.
         client.await_lock().await?;
     }
+    if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {
+        out::line(
+            "\nRights are as they were when the backup was made: people whom you removed or suspended since can log in\n\
+             again. Check them now: coffer access ls",
+        )?;
+    }
     Ok(())
 }
 

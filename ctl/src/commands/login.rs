@@ -166,9 +166,14 @@ fn ssh_key(context: &Context, typed: Option<&Path>) -> Result<PathBuf, Failure> 
 
 fn refused(error: CallError, key: &Path) -> Failure {
     match error {
-        CallError::Refused { refusal: Refusal::Permission, .. } => Failure::from(error).with_note(
-            format_args!("The SSH key was {}; '--key FILE' takes another one.", key.display()),
-        ),
+        CallError::Refused { refusal: Refusal::Permission, ref message }
+            if message.contains("SSH") =>
+        {
+            Failure::from(error).with_note(format_args!(
+                "The SSH key was {}; '--key FILE' takes another one.",
+                key.display()
+            ))
+        }
         error => error.into(),
     }
 }

@@ -370,8 +370,7 @@ fn a_daemon_that_is_not_there_is_named_with_what_to_do() {
     drop(UnixListener::bind(&dead).unwrap());
     let plain = scratch.file("plain.sock", b"text");
     let none = scratch.path("none.sock");
-    let start =
-        "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'";
+    let start = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
     let elsewhere = "give the path of cofferd's socket with -H";
     for (socket, reason, advice) in [
         (&dead, "connection refused", start),

@@ -546,6 +546,9 @@ pub struct ApiRoot {
     pub certificate: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub key: ::core::option::Option<Sealed>,
+    /// A manager that had its key was removed or demoted.
+    #[prost(bool, tag = "3")]
+    pub is_known_to_former: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetApiRoot {

@@ -28,9 +28,15 @@ fn a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore() {
     assert_eq!(old.coffer(&["backup", "save", "-r", recipient, &backup]).code, Some(0));
     daemon.end();
     let _daemon = new.start();
-    assert_eq!(new.coffer(&["backup", "restore", "-i", &key, &backup]).code, Some(0));
+    let restored = new.coffer(&["backup", "restore", "-i", &key, &backup]).said();
+    assert!(restored.contains("Rights are as they were when the backup was made"), "{restored}");
     assert_eq!(as_root(&new, "access ls"), bindings);
-    alice.coffer(&format!("login {} --name work", as_root(&new, "access login-line"))).said();
+    assert_eq!(as_root(&new, "access inspect alice --format {{.Sessions}}"), "0");
+    let is_warned = || new.coffer(&["status"]).stdout.contains("login-line --rotate");
+    assert!(is_warned(), "the old manager's disk has the API root's key");
+    let line = as_root(&new, "access login-line --rotate --yes");
+    assert!(!is_warned());
+    alice.coffer(&format!("login {line} --name work")).said();
     assert_eq!(alice.coffer("secret read db").said(), "value");
 }
 
@@ -61,7 +67,7 @@ fn a_member_of_the_group_keeps_its_rights_until_they_are_revoked_and_can_be_an_i
     assert_eq!(member.coffer(&["secret", "read", "bank-db"]).said(), "bank");
     refused(
         member.coffer(&["access", "grant", "local:coffer", "admin", "*"]),
-        "may not write access",
+        "may not change rights",
     );
     for role in ["developer", "operator"] {
         as_root(&node, &format!("access revoke local:coffer {role} *"));

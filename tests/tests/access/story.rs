@@ -49,7 +49,12 @@ fn each_of_a_team_does_what_the_role_allows_and_nothing_else() {
     };
     let known = team.omar.coffer("context ls").said();
     assert!(known.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{known}");
-    as_root(leader, "access group add shop-team dana omar leo");
+    assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no rights yet"));
+    let said = as_root(leader, "access invite bob --role reader --names shop");
+    assert!(
+        said.ends_with("Today these names match 0 secrets, 0 configs and 0 services."),
+        "{said}"
+    );
 
     team.nobody_has_a_right_before_it_is_granted();
     team.the_lead_grants_within_the_shop_alone();
@@ -82,7 +87,7 @@ impl Team<'_> {
     fn the_lead_grants_within_the_shop_alone(&self) {
         assert_eq!(
             self.lead.coffer("access grant shop-team developer shop-*").said(),
-            "This is for 3 identities. Today its names fit 1 secret, 0 configs and 0 services.\n\
+            "This is for 3 identities. Today these names match 1 secret, 0 configs and 0 services.\n\
              shop-team is now developer over shop-*.\n"
         );
         let lines = [
@@ -97,6 +102,7 @@ impl Team<'_> {
             "audit tail",
         ];
         all_refused(&lines, |line| self.lead.coffer(line));
+        refused(self.lead.coffer("access invite eve"), "are for root and for admins over '*'");
         let listed = self.lead.coffer("access ls").said();
         assert!(
             listed.contains("developer over shop-*") && !listed.contains("auditor"),
@@ -215,7 +221,20 @@ impl Team<'_> {
     }
 
     fn a_revoked_right_is_gone_at_every_manager(&self) {
-        self.lead.coffer("access revoke shop-team developer shop-*").said();
+        self.lead.coffer("access grant dana reader shop-*").said();
+        let said = self.lead.coffer("access revoke dana reader shop-*").said();
+        assert!(
+            said.ends_with(
+                "dana can still read these secrets, because shop-team is developer over shop-*.\n"
+            ),
+            "{said}"
+        );
+        refused(
+            self.lead.coffer("access revoke dana developer shop-*"),
+            "but the group shop-team has",
+        );
+        let said = self.lead.coffer("access revoke shop-team developer shop-*").word();
+        assert_eq!(said, "shop-team is no longer developer over shop-*.");
         for developer in [&self.dana, &self.omar] {
             refused(developer.coffer("secret read shop-db"), "may not read any secret");
             assert_eq!(developer.docker(NAMES, b"").stdout, "");

@@ -27,8 +27,7 @@ fn refused(node: &Node, command: Command, text: &str) {
 #[test]
 fn a_daemon_that_is_gone_is_named_with_what_to_do() {
     let Some(node) = Node::for_test() else { return };
-    let start =
-        "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'";
+    let start = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
     let said = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
     };

@@ -43,6 +43,8 @@ pub struct ApiRoot {
     /// In PEM: exactly the bytes whose digest stands in invitations.
     pub certificate: String,
     pub key: Sealed,
+    /// A manager that had its key was removed or demoted.
+    pub is_known_to_former: bool,
 }
 
 /// A root that signs certificates.

@@ -77,6 +77,8 @@ pub struct Facts {
     pub forged: Option<String>,
     /// A manager that was removed or demoted still holds the CA's key.
     pub is_root_known_to_former: bool,
+    /// The same of the API root.
+    pub is_api_root_known_to_former: bool,
     /// Scheduled backups.
     pub backups: Backups,
     /// Nodes whose Docker Engine does not answer, by their host names.
@@ -285,6 +287,13 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             "the disk of a former manager still holds the CA's key",
             "coffer swarm ca --rotate: then that disk lets nobody in",
+        ));
+    }
+    if facts.is_api_root_known_to_former {
+        all.push(warning(
+            false,
+            "with the disk of a former manager, somebody can pose as a manager to people who log in",
+            "coffer access login-line --rotate, then send everybody the line that it prints",
         ));
     }
     for manager in &facts.managers {

@@ -115,8 +115,10 @@ impl Manager {
         for _ in 0..SEAL_TRIES {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
-            let action =
-                Action::SetApiRoot(ApiRoot { certificate: certificate.clone(), key }, replaces);
+            let action = Action::SetApiRoot(
+                ApiRoot { certificate: certificate.clone(), key, is_known_to_former: false },
+                replaces,
+            );
             match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(Refusal::OldKey)) => {}
                 other => return Ok(other.map(drop)?),

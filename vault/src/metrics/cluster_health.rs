@@ -100,6 +100,10 @@ impl ClusterHealth {
             forged: manager.meters().forged.seen().1,
             is_root_known_to_former: state.pending_actions().root_rotation.is_some()
                 && state.cluster().is_some_and(|cluster| cluster.root_key.is_some()),
+            is_api_root_known_to_former: state
+                .cluster()
+                .and_then(|one| one.api_root.as_ref())
+                .is_some_and(|root| root.is_known_to_former),
             api: manager.meters().clients.facts(),
             backups: state.cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),

@@ -81,7 +81,9 @@ fn status(subject: &Subject, now_ns: i64) -> String {
         Subject { is_group: true, .. } => "",
         Subject { is_suspended: true, .. } => "suspended",
         Subject { until, .. } if (1..=now_ns).contains(until) => "ended",
-        Subject { invited_until, .. } if *invited_until > now_ns => "invited",
+        Subject { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
+            "invited"
+        }
         Subject { id, .. } if id.is_empty() => "",
         Subject { logins, .. } if logins.is_empty() => "no login",
         Subject { until: 0, .. } => "active",
@@ -169,7 +171,8 @@ mod tests {
             (Subject { is_suspended: true, until: 1, ..active() }, "suspended"),
             (Subject { until: 5, ..active() }, "ended"),
             (Subject { until: 2 * human::NS_PER_SEC, ..active() }, "until 1970-01-01T00:00:02Z"),
-            (Subject { invited_until: 6, ..active() }, "invited"),
+            (Subject { invited_until: 6, logins: Vec::new(), ..active() }, "invited"),
+            (Subject { invited_until: 6, ..active() }, "active"),
             (Subject { invited_until: 5, logins: Vec::new(), ..active() }, "no login"),
             (Subject::default(), ""),
         ] {

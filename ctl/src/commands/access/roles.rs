@@ -13,8 +13,8 @@ u  use     give a secret or config to a service
 w  write   create and change; for access: grant and revoke
 x  remove
 
-Nodes, the cluster and the audit log have no names: any binding gives 'see' on them, and only a
-binding over '*' gives more.
+Nodes, the cluster and the audit log have no names: 'see' on them holds by a binding over any
+names, all else only by one over '*'.
 
 'use' keeps a value out of terminals and CI logs. It does not keep it from somebody who may choose
 the command that a service runs. And whoever may write a service can run commands on the nodes.

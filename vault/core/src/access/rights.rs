@@ -233,6 +233,10 @@ impl Rights {
             format!(
                 "{caller} may {need} only until {end}, and cannot give anything that lasts longer"
             )
+        } else if (*kind, &**name) == (Kind::Access, "*") && self.binding_for_some(*verb, *kind).is_some() {
+            format!(
+                "{caller} may {verb} access within some names only. People, groups and bindings over '*' are for root and for admins over '*': ask one of them"
+            )
         } else {
             format!("{caller} may not {need}. To see who can help: coffer can-i {need} --explain")
         }))
@@ -247,10 +251,14 @@ impl Rights {
             return self.require(&Need::of_all(verb, kind));
         }
         self.require_login()?;
-        let (caller, what) = (self.caller(), if kind == Kind::Access { "" } else { "any " });
-        Err(RefusalKind::Denied.because(format!(
-            "{caller} may not {verb} {what}{kind}. To see who can help: coffer can-i {verb} {kind}/NAME --explain"
-        )))
+        let caller = self.caller();
+        Err(RefusalKind::Denied.because(match (verb, kind) {
+            (Verb::See, Kind::Access) => format!("{caller} may not see people and their rights. For your own: coffer whoami"),
+            (_, Kind::Access) => format!("{caller} may not change rights. Ask root, or an admin"),
+            _ => format!(
+                "{caller} may not {verb} any {kind}. To see who can help, put its name into: coffer can-i {verb} {kind}/NAME --explain"
+            ),
+        }))
     }
 
     /// The one answer for what is not there and what is hidden.

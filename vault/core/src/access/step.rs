@@ -145,9 +145,19 @@ impl Policy {
     fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
         let Binding { subject, role, names, .. } = binding;
         if !self.bindings_of(subject.as_str()).iter().any(|one| one.is(binding)) {
-            return Err(RefusalKind::NotFound.because(format!(
-                "{subject} has no binding as {role} over '{names}'. See: coffer access ls"
-            )));
+            let mut groups =
+                self.identity(subject.as_str()).into_iter().flat_map(|one| &one.groups);
+            let is_bound = |group: &&SubjectName| {
+                self.bindings_of(group.as_str())
+                    .iter()
+                    .any(|one| (one.role, &one.names) == (*role, names))
+            };
+            let cure = groups.find(is_bound).map_or_else(
+                || ". See: coffer access ls".to_owned(),
+                |group| format!(", but the group {group} has. To take {subject} out of it: coffer access group rm {group} {subject}"),
+            );
+            return Err(RefusalKind::NotFound
+                .because(format!("{subject} has no binding as {role} over '{names}'{cure}")));
         }
         self.retain_bindings(subject, |one| !one.is(binding));
         Ok(())

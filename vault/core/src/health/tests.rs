@@ -32,6 +32,7 @@ fn healthy() -> Facts {
         founded_secs: u64::MAX,
         forged: None,
         is_root_known_to_former: false,
+        is_api_root_known_to_former: false,
         backups: Backups::default(),
         silent_engines: vec![],
         api: ApiFacts::default(),

@@ -323,7 +323,7 @@ impl State {
         let is_demoted = (node.role, role) == (Role::Manager, Role::Worker);
         let status = if is_demoted { NodeStatus::Down } else { node.status };
         if is_demoted {
-            self.pending_actions.after_loss(stamp.index, self.rotation_after_loss());
+            self.lose_manager(stamp.index);
             self.tokens.revoke_known(stamp.at, Some(Role::Manager));
             self.revoke_certificates(stamp.at, update.id, Some(Role::Manager));
         }
@@ -380,7 +380,7 @@ impl State {
             };
             self.change_node(stamp, fenced);
         }
-        self.pending_actions.after_loss(stamp.index, self.rotation_after_loss());
+        self.lose_manager(stamp.index);
         self.tokens.revoke_known(stamp.at, Some(Role::Manager));
         self.workload_index = stamp.index;
         Outcome::Done

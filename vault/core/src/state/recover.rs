@@ -1,5 +1,7 @@
 //! The state of a cluster that one node brings back alone.
 
+use std::sync::Arc;
+
 use super::{Members, State, Tasks};
 use crate::node::Node;
 use crate::versioned::Meta;
@@ -24,8 +26,10 @@ impl State {
         self.nodes.insert(Node { meta, ..node });
         self.tasks = Tasks::default();
         // Whoever has the file that this comes from knew all of it.
-        self.pending_actions.after_loss(self.index, self.rotation_after_loss());
+        self.lose_manager(self.index);
         self.tokens.revoke_known(self.clock, None);
+        // Sessions and invitations that were ended since would be good again.
+        Arc::make_mut(&mut self.policy).log_all_out();
         self.workload_index = self.index;
         self.delivery_index = self.index;
         self

@@ -200,8 +200,18 @@ impl State {
         Ok(())
     }
 
+    /// Somebody who knew all keys is a manager no more.
+    pub(super) fn lose_manager(&mut self, index: u64) {
+        self.pending_actions.after_loss(index, self.rotation_after_loss());
+        if let Some(root) =
+            self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())
+        {
+            root.is_known_to_former = true;
+        }
+    }
+
     /// The rotation of the root that becomes due once a manager is lost. Managers of before this level know of none.
-    pub(super) fn rotation_after_loss(&self) -> Option<u64> {
+    fn rotation_after_loss(&self) -> Option<u64> {
         let next = |one: &Arc<Cluster>| one.roots.last_rotation.saturating_add(1);
         (self.level() >= RIGHTS).then(|| self.cluster.as_ref().map_or(1, next))
     }

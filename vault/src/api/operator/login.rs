@@ -91,7 +91,7 @@ pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result
     }
     let port = manager.meters().clients.port().ok_or_else(|| {
         Status::failed_precondition(
-            "this manager serves nobody on other machines yet. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer and run 'systemctl restart coffer' (or start cofferd with --api-addr), then try again",
+            "logins from other machines are off on this manager. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or give cofferd --api-addr) and run 'systemctl restart coffer', which restarts this node's tasks, too. Then try again",
         )
     })?;
     let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());

@@ -165,7 +165,11 @@ fn login_from(login: stored::Login) -> Result<Login, CodecError> {
 }
 
 pub(super) fn api_root_to(root: &ApiRoot) -> stored::ApiRoot {
-    stored::ApiRoot { certificate: root.certificate.clone(), key: Some(sealed_to(&root.key)) }
+    stored::ApiRoot {
+        certificate: root.certificate.clone(),
+        key: Some(sealed_to(&root.key)),
+        is_known_to_former: root.is_known_to_former,
+    }
 }
 
 pub(super) fn set_api_root_to(root: &ApiRoot, replaces: bool) -> stored::command::Action {
@@ -177,7 +181,11 @@ pub(super) fn set_api_root_to(root: &ApiRoot, replaces: bool) -> stored::command
 
 pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, CodecError> {
     let root = needed("API root", root)?;
-    Ok(ApiRoot { certificate: root.certificate, key: sealed_from(root.key)? })
+    Ok(ApiRoot {
+        certificate: root.certificate,
+        key: sealed_from(root.key)?,
+        is_known_to_former: root.is_known_to_former,
+    })
 }
 
 /// Kinds of refusals, with their numbers on disk.

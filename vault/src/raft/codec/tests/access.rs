@@ -42,7 +42,10 @@ fn steps() -> Vec<(&'static str, Action)> {
         ("access-logout", Step::Logout(SessionKey::from_bytes([9; 32]))),
         ("access-remove", Step::Remove(group)),
     ];
-    let root = Action::SetApiRoot(ApiRoot { certificate: "pem".into(), key: sealed(7) }, false);
+    let root = Action::SetApiRoot(
+        ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former: true },
+        false,
+    );
     let others = [("access-api-root", root), ("access-read", Action::Read(vec![(id, 3)]))];
     steps.into_iter().map(|(name, step)| (name, Action::Access(step))).chain(others).collect()
 }

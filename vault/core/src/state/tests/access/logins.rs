@@ -34,7 +34,7 @@ fn neither_an_ssh_key_nor_a_session_changes_hands() {
 
 #[test]
 fn a_session_ends_in_each_way_that_it_should() {
-    let root = ApiRoot { certificate: "pem".into(), key: sealed() };
+    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
     for ending in [
