@@ -17,6 +17,7 @@ pub(crate) mod manager_poll;
 pub mod meters;
 pub mod node_sessions;
 pub mod own_certificate;
+mod rate_limit;
 pub(crate) mod reports;
 mod roots;
 mod secrets;
@@ -68,6 +69,7 @@ use disk_lock::Locking;
 use growth::UnderWay;
 use meters::Meters;
 use node_sessions::Sessions;
+use rate_limit::RateLimits;
 use reports::Reports;
 
 pub use crate::storage::diskkey::Locked;
@@ -217,6 +219,7 @@ pub struct Manager {
     meters: Arc<Meters>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
+    rate_limits: RateLimits,
     reports: Reports,
     controllers: Controllers,
     /// Whether nobody leads for so long that others may be missing for their certificates alone.
@@ -308,6 +311,7 @@ impl Manager {
             meters,
             sessions: Sessions::default(),
             renewals: Mutex::default(),
+            rate_limits: RateLimits::default(),
             reports: Reports::default(),
             controllers: Controllers::default(),
             is_lost: AtomicBool::new(false),

@@ -20,6 +20,25 @@ impl Person {
         let file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
         Wire::remote(&api_addr(node), &file("ca.pem"), &file("cert.pem"), &file("key.pem"))
     }
+
+    /// Signs for the key of a certificate.
+    fn login(&self, asked: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
+        let der = pki::pem::pem_to_der(certificate).unwrap().remove(0);
+        let key = pki::client::ClientCertificate::read(&der).unwrap().key;
+        let mut signing = self.command("ssh-keygen".as_ref());
+        signing
+            .args(["-q", "-Y", "sign", "-n", pki::login::SSH_NAMESPACE, "-f"])
+            .arg(self.ssh_key());
+        let signed = tests::Run::of(
+            &mut signing,
+            &pki::login::message(&asked.cluster_id, &asked.challenge, &key),
+        );
+        v1::LoginRequest {
+            challenge: asked.challenge.clone(),
+            ssh_signature: signed.stdout,
+            code: String::new(),
+        }
+    }
 }
 
 /// A connection by a key that nobody knows.
@@ -87,16 +106,7 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
     let asked: v1::ChallengeResponse =
         ask(&own, "Access/Challenge", v1::ChallengeRequest {}).unwrap();
     let certificate = fs::read_to_string(alice.session_folder().join("cert.pem")).unwrap();
-    let key = pki::client::ClientCertificate::read(&pki::pem::pem_to_der(&certificate).unwrap()[0])
-        .unwrap()
-        .key;
-    let mut signing = alice.command("ssh-keygen".as_ref());
-    signing.args(["-q", "-Y", "sign", "-n", pki::login::SSH_NAMESPACE, "-f"]).arg(alice.ssh_key());
-    let ssh_signature = tests::Run::of(
-        &mut signing,
-        &pki::login::message(&asked.cluster_id, &asked.challenge, &key),
-    )
-    .stdout;
+    let ssh_signature = alice.login(&asked, &certificate).ssh_signature;
 
     let thief = stranger(&node, &alice);
     let theirs = answer(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
@@ -162,7 +172,7 @@ fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
         assert!(logs.message().unwrap().is_some());
         change("/coffer.v1.Access/Revoke");
         let revoked = Instant::now();
-        assert_eq!(logs.message().unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(logs.message().unwrap_err().code(), Code::NotFound, "it is hidden now");
         revoked.elapsed() < Duration::from_secs(1)
     });
     assert!(is_prompt, "a stream ends within a second");
@@ -208,7 +218,7 @@ fn what_is_shown_has_no_value_length_command_or_name_that_is_not_for_its_reader(
             .unwrap();
     assert_eq!(inspected.value.unwrap().versions[0].size, 0);
     let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
-    assert_eq!((status.secrets, status.services), (1, 1));
+    assert_eq!((status.secrets, status.services, status.memory_used), (1, 1, 1 << 20));
 }
 
 #[test]
@@ -228,7 +238,10 @@ fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     as_root(&node, "access grant dev deployer bank-*");
     node.secret("bank-db", b"guess");
-    refused(dev.coffer("secret create --driver safe shop-db"), "may not write 'secret/*'");
+    refused(
+        dev.coffer("secret create --driver safe shop-db"),
+        "may not choose what a plugin is asked",
+    );
     assert!(plugin.accept().is_err(), "the plugin was asked");
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
@@ -242,4 +255,51 @@ fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
             .contains("dev:dev may not write secret/bank-db\n")
     });
+}
+
+#[test]
+fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "");
+    let own = rcgen::generate_simple_self_signed([]).unwrap();
+    let ca = fs::read_to_string(alice.session_folder().join("ca.pem")).unwrap();
+    let connect =
+        || Wire::remote(&api_addr(&node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem());
+    let wire = connect();
+    let asked = answer(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let login =
+        alice.login(&v1::ChallengeResponse::decode(asked.as_slice()).unwrap(), &own.cert.pem());
+    let (connected, wire) = (Instant::now(), connect());
+    answer(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
+    let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
+    // Later it is a new connection.
+    assert!(
+        code == Code::Unauthenticated || connected.elapsed() > Duration::from_secs(4),
+        "{code}"
+    );
+    assert_eq!(connect().code("/coffer.v1.Access/WhoAmI", Vec::new()), Code::Ok);
+}
+
+#[test]
+fn nobody_gets_or_plants_the_answer_of_another_caller_and_reads_are_no_changes() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    let create = |name: &[u8]| {
+        [field(1, &[field(1, &field(1, name)), field(2, b"x")].concat()), field(2, &[7; 16])]
+            .concat()
+    };
+    for (wire, name) in [
+        (dev.wire(&node), b"shop-db"),
+        (Wire::of(&node), b"bank-db"),
+        (dev.wire(&node), b"shop-db"),
+    ] {
+        wire.call("/coffer.v1.Secrets/Create", create(name)).unwrap();
+    }
+    assert_eq!(as_root(&node, "secret ls --format {{.Name}}"), "bank-db\nshop-db");
+    dev.coffer("secret read shop-db").said();
+    wait_until("the read is recorded", || as_root(&node, "audit tail").contains("Secrets/Read"));
+    let changes = as_root(&node, "audit tail --changes");
+    assert!(!changes.contains("Secrets/Read") && !changes.contains("Access/Login"), "{changes}");
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::token_bucket::Rate;
+
 /// A secret's value is shorter than this. Swarm's limit, exclusive as there.
 pub const SECRET_BYTES_END: usize = 512_000;
 /// A config's value is shorter than this. Swarm's limit, exclusive as there.
@@ -54,6 +56,12 @@ pub const SESSIONS_MAX: usize = 50_000;
 pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
 /// An invitation lasts for the way through a chat, where it then stays.
 pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
+/// Of a login: time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
+pub const CHALLENGE_SECS: u64 = 120;
+/// Calls that read values, of one person on one manager: the million records of the audit then last eleven days.
+pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
+/// Logins of one identity on one manager: enough for a pipeline that logs in with each job.
+pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
 /// Members that one change of a group names: the audit keeps all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
 /// Values of one read: the audit names all of them.

@@ -89,6 +89,13 @@ impl Rights {
             let (kind, name) = one.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
         });
+        if !self.may(Verb::Read, Kind::Secret, "*") {
+            // To the byte, it would tell how long each new value is.
+            facts.memory_used = facts
+                .memory_used
+                .next_multiple_of(1 << 20)
+                .min(facts.memory_used.max(facts.memory_budget));
+        }
         for services in [&mut facts.services.crashing, &mut facts.services.short] {
             services.retain(|name| self.may(Verb::See, Kind::Service, name));
         }

@@ -140,6 +140,12 @@ impl GateLayer {
                 _ => "this caller may not make this call".to_owned(),
             }));
         }
+        // It stays a stranger's connection, with a stranger's quota and records, also once its key has become a session.
+        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != Some(Who::Login) {
+            return Err(Status::unauthenticated(
+                "you are not logged in, or your login has ended: coffer login",
+            ));
+        }
         let (mut head, mut body) = request.into_parts();
         let (mut freshness, mut reserved) = (read_consistency::read(call, &head.headers)?, None);
         if let Some(key) = visit.key {
@@ -224,11 +230,11 @@ impl Visit {
     }
 
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
-        let mut detail = detail_of(response);
+        let detail = detail_of(response);
         let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
         if let LimitKey::Address(from) = key {
             let gap = if detail.is_empty() { "" } else { ": " };
-            detail = format!("from {from}{gap}{detail}");
+            return Attribution::of(&Rights::default(), None, format!("from {from}{gap}{detail}"));
         }
         // A call that was refused before any right was looked at has an author all the same.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use prost::Message;
 use proto::v1;
+use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 use vault_core::access::{Caller, Kind, Rights, Verb};
 use vault_core::command::Actor;
@@ -73,10 +74,11 @@ pub(super) fn request_context<T>(
     request_id: &[u8],
 ) -> Result<RequestContext, RequestError> {
     let admitted = request.extensions().get::<Admitted>();
+    // Without an actor a command would count as the cluster's own.
+    let actor = admitted.map_or(Actor::NOBODY, |admitted| admitted.actor.clone());
     Ok(RequestContext {
-        // Without an actor a command would count as the cluster's own.
-        actor: Some(admitted.map_or(Actor::NOBODY, |admitted| admitted.actor.clone())),
-        request: self::request_id(request_id)?,
+        request: self::request_id(request_id)?.map(|id| owned_by(&actor, id)),
+        actor: Some(actor),
         is_logged: admitted.map(|admitted| Arc::clone(&admitted.is_logged)),
     })
 }
@@ -93,6 +95,17 @@ pub(super) fn showing<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
     let mut response = Response::new(answer);
     response.extensions_mut().insert(Touched { objects: vec![id], name: Some(name.to_owned()) });
     response
+}
+
+/// Answers are remembered by this. Nobody but root gets another caller's answer, or leaves one for another caller to get.
+fn owned_by(actor: &Actor, id: RequestId) -> RequestId {
+    if actor.caller.is_some_and(Caller::owns_daemon) {
+        return id;
+    }
+    let key = actor.key.map_or([0; 32], |key| *key.bytes());
+    let serial = actor.client.as_ref().map_or(&[][..], |client| client.serial());
+    let mixed = digest(&SHA256, &[&id.0[..], &actor.uid.to_le_bytes(), &key, serial].concat());
+    RequestId(*mixed.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, RequestError> {

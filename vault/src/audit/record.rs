@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use pki::client::Holder;
 use pki::issued::Record as Issued;
+use vault_core::access::Call;
 use vault_core::attribution::Attribution;
 use vault_core::command::Actor;
 use vault_core::id::{NodeId, ObjectId};
@@ -65,9 +66,12 @@ impl Record {
         self
     }
 
-    /// Whether it changed something.
+    /// Whether it changed something. Reads and logins go through the log, too, but are far too many to stand among changes.
     pub(super) fn is_of_change(&self) -> bool {
-        self.index != 0 && self.outcome == 0
+        let call = Call::from_number(self.actor.call);
+        self.index != 0
+            && self.outcome == 0
+            && !matches!(call, Some(Call::SecretsRead | Call::AccessLogin | Call::AccessLogout))
     }
 
     fn version(&self) -> u8 {

@@ -11,12 +11,14 @@ use vault_core::access::{CodeDigest, Step};
 use vault_core::cluster::{ApiRoot, Cluster};
 use vault_core::command::{Action, Refusal};
 use vault_core::limits::PAGE_BYTES_MAX;
+use vault_core::places::LimitKey;
 use vault_core::seal::{Kind, Plaintext, seal};
 use vault_core::versioned::{Class, VersionRef, Versioned};
 use vault_memory::Guarded;
 
+use super::rate_limit::Limited;
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
-use crate::os::{clock, entropy};
+use crate::os::{clock, counted_as, entropy};
 
 /// Why a key, a certificate or a value for people cannot be had.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +63,11 @@ impl Manager {
             }
             found.push((secret, version));
         }
+        if let Some(actor) = context.actor.as_ref().filter(|_| !rights.is_root()) {
+            let user = || LimitKey::User(counted_as(actor.uid));
+            let key = rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id));
+            self.count(Limited::Reads, key)?;
+        }
         let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
         let index = self.act_for(context, Action::Read(versions.collect())).await?.index;
         let opened = found.into_iter().map(|(secret, version)| {
@@ -82,9 +89,16 @@ impl Manager {
         (session, by): (KeyDigest, Fingerprint),
         code: Option<&TokenSecret>,
     ) -> Result<(), CallError> {
-        let step = Step::Login { session, by, code: code.map(|code| self.code_digest(code)) };
-        self.read().await?.state.policy().after(&step, self.now()).map_err(Refusal::from)?;
+        let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
+        let (step, policy) = (Step::Login { session, by, code }, view.state.policy());
+        let identity = policy.who_logs_in(by, code, self.now()).map_err(Refusal::from)?;
+        self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
+        policy.after(&step, self.now()).map_err(Refusal::from)?;
         self.act_for(context, Action::Access(step)).await.map(drop)
+    }
+
+    fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {
+        Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
     }
 
     /// The API root's certificate. The first who needs it has it made.

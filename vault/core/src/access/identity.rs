@@ -50,7 +50,7 @@ pub struct Identity {
     pub name: SubjectName,
     pub groups: BTreeSet<SubjectName>,
     pub logins: BTreeSet<Login>,
-    /// The oldest first.
+    /// Some may have ended.
     pub sessions: Vec<Session>,
     pub invitation: Option<Invitation>,
     pub until: Timestamp,

@@ -26,17 +26,32 @@ pub struct Need {
     pub until: Timestamp,
     /// Set if the caller said an ID, and may not know the name.
     pub id: Option<ObjectId>,
+    /// What the caller is told that it may not do, where the right itself would puzzle, or would name something hidden.
+    pub why: Option<&'static str>,
 }
 
 impl Need {
     /// A right that is needed now.
     pub fn new(verb: Verb, kind: impl Into<Kind>, name: impl Into<Arc<str>>) -> Self {
-        Self { verb, kind: kind.into(), name: name.into(), until: Timestamp::default(), id: None }
+        Self {
+            verb,
+            kind: kind.into(),
+            name: name.into(),
+            until: Timestamp::default(),
+            id: None,
+            why: None,
+        }
     }
 
     /// A right over all names, or on a kind that has none.
     pub fn of_all(verb: Verb, kind: Kind) -> Self {
         Self::new(verb, kind, "*")
+    }
+
+    /// The same, with other words for its refusal.
+    #[must_use]
+    pub fn to(self, why: &'static str) -> Self {
+        Self { why: Some(why), ..self }
     }
 
     /// What it takes to give a binding. Only an admin has it, and an admin has all that any role has over the same names.
@@ -223,11 +238,13 @@ impl Rights {
             return Ok(());
         }
         self.require_login()?;
-        let Need { verb, kind, name, id, .. } = need;
+        let (Need { verb, kind, name, id, why, .. }, caller) = (need, self.caller());
+        if let Some(why) = why {
+            return Err(RefusalKind::Denied.because(format!("{caller} may not {why}")));
+        }
         if let Some(id) = id.filter(|_| !self.may(Verb::See, *kind, name)) {
             return Err(self.not_found(*kind, id.as_str()));
         }
-        let caller = self.caller();
         Err(RefusalKind::Denied.because(if self.may(*verb, *kind, name) {
             let end = self.end_of(need).to_second();
             format!(

@@ -13,8 +13,9 @@ use super::rights::Need;
 use super::role::{Kind, Verb};
 use crate::id::ObjectId;
 use crate::limits::{
-    BINDINGS_MAX, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX, IDENTITY_LOGINS_MAX,
-    IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS, SESSIONS_MAX, SUBJECT_BINDINGS_MAX,
+    BINDINGS_MAX, CHALLENGE_SECS, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX,
+    IDENTITY_LOGINS_MAX, IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS, SESSIONS_MAX,
+    SUBJECT_BINDINGS_MAX,
 };
 use crate::time::Timestamp;
 
@@ -74,7 +75,11 @@ impl Policy {
             bindings.filter(|one| now < one.until).map(Need::to_grant)
         };
         match step {
-            Step::Grant(binding) => vec![Need::to_grant(binding)],
+            Step::Grant(binding) => {
+                let room = everybody.to("add a binding here: there are very many, and the rest of the room is for admins over '*'");
+                let is_full = self.is_nearly_full(binding, now);
+                [Need::to_grant(binding)].into_iter().chain(is_full.then_some(room)).collect()
+            }
             Step::Revoke(binding) => {
                 vec![Need::new(Verb::Write, Kind::Access, binding.names.as_str())]
             }
@@ -101,6 +106,16 @@ impl Policy {
         }
     }
 
+    /// So that a team's lead cannot keep root from granting.
+    fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
+        let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
+        let is_other = |one: &&Binding| now < one.until && !one.is(binding);
+        let own = self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
+        is_near(own, SUBJECT_BINDINGS_MAX)
+            || is_near(self.binding_count(), BINDINGS_MAX)
+                && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
+    }
+
     /// The policy after a step. Whether its author may take it is judged before.
     pub fn after(&self, step: &Step, now: Timestamp) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
@@ -111,7 +126,7 @@ impl Policy {
             Step::Group { name, add, remove } => next.change_group(name, add, remove)?,
             Step::Remove(name) => next.remove(name)?,
             Step::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
-            Step::Logout(key) => next.log_out(key),
+            Step::Logout(key) => next.log_out(key, now),
         }
         Ok(next)
     }
@@ -317,12 +332,13 @@ impl Policy {
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
+        // The key of one that has ended is known for as long as its login could be sent again.
+        let is_kept = |session: &Session| now < session.until.plus(CHALLENGE_SECS * 1_000_000_000);
         if self.session_count() >= SESSIONS_MAX {
-            let has_ended =
-                |one: &Identity| one.sessions.iter().any(|session| session.until <= now);
-            self.change_identities(has_ended, |one| {
-                one.sessions.retain(|session| now < session.until);
-            });
+            self.change_identities(
+                |one| !one.sessions.iter().all(is_kept),
+                |one| one.sessions.retain(is_kept),
+            );
         }
         let mut identity = self.who_logs_in(by, code, now)?.clone();
         if self.owner(&Credential::Session(key)).is_some() {
@@ -332,8 +348,9 @@ impl Policy {
         }
         self.add_login(&mut identity, Login::SshKey(by))?;
         identity.invitation = identity.invitation.filter(|open| Some(open.code) != code);
-        identity.sessions.retain(|session| now < session.until);
+        identity.sessions.retain(is_kept);
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
+            identity.sessions.sort_by_key(|session| session.until);
             identity.sessions.remove(0);
         } else {
             AccessRefusal::require_room(self.session_count(), SESSIONS_MAX, "sessions")?;
@@ -344,10 +361,12 @@ impl Policy {
         Ok(())
     }
 
-    fn log_out(&mut self, key: &KeyDigest) {
+    fn log_out(&mut self, key: &KeyDigest, now: Timestamp) {
         let Some(identity) = self.owner(&Credential::Session(*key)) else { return };
         let mut identity = Identity::clone(identity);
-        identity.sessions.retain(|session| session.key != *key);
+        for session in identity.sessions.iter_mut().filter(|session| session.key == *key) {
+            session.until = session.until.min(now);
+        }
         self.put_identity(identity);
     }
 

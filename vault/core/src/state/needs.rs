@@ -1,11 +1,13 @@
 //! Which rights each command needs. There is no `_` arm: a new action does not compile without its need.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::State;
 use crate::access::{Kind, Need, Verb};
 use crate::command::Action;
 use crate::id::{ObjectId, ServiceId, TokenId};
+use crate::limits::TOKENS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 use crate::service::{Grant, Service, ServiceSpec, TaskSpec};
@@ -13,13 +15,12 @@ use crate::time::Timestamp;
 use crate::token::{NewToken, Purpose};
 use crate::versioned::Class;
 
+const TO_WRITE_TEMPLATE: &str = "change this template: it can read all that the services read that have it, so that needs 'read' on each of them, and 'use' on all of their secrets and configs";
+
 impl State {
     /// The rights that an action needs, the one on its own object first. An object that is not there needs none: the action is
     /// refused for that. What is as good as root needs `write` on the cluster besides: see `root_only`.
     pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<Need> {
-        let on = |verb, class, ids: &mut dyn Iterator<Item = ObjectId>| {
-            ids.filter_map(|id| self.need_on_value(verb, class, id)).collect::<Vec<_>>()
-        };
         match action {
             Action::Create(class, objects) => {
                 let named = objects.iter().map(|one| Need::new(Verb::Write, *class, one.name.shared()));
@@ -31,12 +32,12 @@ impl State {
                 let own = self.need_on_value(Verb::Write, *class, update.id);
                 own.into_iter().chain(asks_otherwise.then(Need::to_ask_drivers)).collect()
             }
-            Action::Rotate(class, all) => on(Verb::Write, *class, &mut all.iter().map(|one| one.id)),
-            Action::Activate(class, all) => on(Verb::Write, *class, &mut all.iter().map(|one| one.0)),
-            Action::Rollback(class, ids) => on(Verb::Write, *class, &mut ids.iter().copied()),
-            Action::Read(all) => on(Verb::Read, Class::Secret, &mut all.iter().map(|one| one.0)),
-            Action::Remove(class, id) => on(Verb::Remove, *class, &mut [*id].into_iter()),
-            Action::DestroyVersion(class, one) => on(Verb::Remove, *class, &mut [one.id].into_iter()),
+            Action::Rotate(class, all) => self.needs_to_switch(*class, all.iter().map(|one| one.id)),
+            Action::Activate(class, all) => self.needs_to_switch(*class, all.iter().map(|one| one.0)),
+            Action::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
+            Action::Read(all) => all.iter().filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id)).collect(),
+            Action::Remove(class, id) => Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id)),
+            Action::DestroyVersion(class, one) => Vec::from_iter(self.need_on_value(Verb::Remove, *class, one.id)),
             Action::CreateService(_, spec) => {
                 let own = Need::new(Verb::Write, Kind::Service, spec.name.as_str());
                 [own].into_iter().chain(on_grants(Verb::Use, &spec.task.grants)).collect()
@@ -51,7 +52,7 @@ impl State {
             }
             Action::RemoveNode(..) => vec![Need::of_all(Verb::Remove, Kind::Node)],
             Action::RotateToken(..) => Need::to_add_workers().into(),
-            Action::CreateToken(new) => needs_of_token(new, now),
+            Action::CreateToken(new) => self.needs_of_token(new, now),
             Action::RevokeToken(id) => self.needs_to_revoke(*id),
             // The ticket is the right.
             Action::RedeemTicket(_) => Vec::new(),
@@ -85,6 +86,33 @@ impl State {
         Some(Need { id: Some(id), ..Need::new(verb, class, name) })
     }
 
+    /// For other values. A template is a program that sees a task's environment and all of its secrets, and can tell them by whether
+    /// it fails: so whoever writes it needs what it takes to choose the command of each service that has it.
+    fn needs_to_switch(&self, class: Class, ids: impl Iterator<Item = ObjectId>) -> Vec<Need> {
+        let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
+        let mut needs: Vec<_> = objects
+            .iter()
+            .filter_map(|one| self.need_on_value(Verb::Write, class, one.id))
+            .collect();
+        let templates: BTreeSet<_> =
+            objects.iter().filter(|one| one.is_template).map(|one| one.id).collect();
+        for service in self.services.iter().take_while(|_| !templates.is_empty()) {
+            let running =
+                self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
+            let indexes: BTreeSet<_> =
+                running.map(|task| task.spec_index).chain([service.spec_index]).collect();
+            let specs = indexes.into_iter().filter_map(|index| service.task_spec(index));
+            for spec in
+                specs.filter(|spec| spec.grants.iter().any(|one| templates.contains(&one.object)))
+            {
+                let seen =
+                    on_grants(Verb::Use, &spec.grants).chain([on_service(Verb::Read, service)]);
+                needs.extend(seen.map(|need| need.to(TO_WRITE_TEMPLATE)));
+            }
+        }
+        needs
+    }
+
     /// Whoever chooses what a service runs can read what it is granted: so that needs `use` on what it has now, too. Its running
     /// tasks hold those, and a rollback brings them back.
     fn needs_to_change<'a>(
@@ -94,7 +122,10 @@ impl State {
     ) -> Vec<Need> {
         let Some(known) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, known)];
-        if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
+        // A ticket is for one run.
+        let is_harmless =
+            |next: &ServiceSpec| is_scaled_or_restarted(&known.spec, next) && !known.spec.is_once();
+        if let Some(next) = next(known).filter(|next| !is_harmless(next)) {
             let (before, after) = (&known.spec.task.grants, &next.task.grants);
             #[cfg(debug_assertions)]
             if planted::on(Bug::UseOfNewGrantsAlone) {
@@ -107,15 +138,25 @@ impl State {
         needs
     }
 
+    /// A ticket shows values on a worker's terminal, for as long as it lasts. Half of the room is kept for join tokens.
+    fn needs_of_token(&self, new: &NewToken, now: Timestamp) -> Vec<Need> {
+        let Purpose::Ticket { grants, .. } = &new.purpose else {
+            return Need::to_add_workers().into();
+        };
+        let until = now.plus(new.ttl_secs.unwrap_or(u64::MAX).saturating_mul(1_000_000_000));
+        let needs = on_grants(Verb::Read, grants).map(|need| Need { until, ..need });
+        let is_full = self.room_for_tokens() <= TOKENS_MAX / 2;
+        let room = Need::of_all(Verb::Write, Kind::Node)
+            .to("create another ticket: there are too many. See: coffer ticket ls");
+        needs.chain([sees_nodes()]).chain(is_full.then_some(room)).collect()
+    }
+
     fn needs_to_revoke(&self, id: TokenId) -> Vec<Need> {
         match self.tokens.get(id).map(|token| &token.purpose) {
             Some(Purpose::Ticket { grants, .. }) => {
-                // Who sees a ticket need not see what it grants.
-                let hidden =
-                    |(need, grant): (Need, &Grant)| Need { id: Some(grant.object), ..need };
+                let why = "revoke this ticket: that needs 'read' on all that it grants";
                 on_grants(Verb::Read, grants)
-                    .zip(grants)
-                    .map(hidden)
+                    .map(|need| need.to(why))
                     .chain([sees_nodes()])
                     .collect()
             }
@@ -133,14 +174,18 @@ impl Need {
     /// A secret's name and labels are the question to its plugin: whoever chooses them gets any value behind it.
     pub fn to_ask_drivers() -> Self {
         Self::of_all(Verb::Write, Kind::Secret)
+            .to("choose what a plugin is asked: that needs 'write' on all secrets")
     }
 }
 
-/// A ticket shows values on a worker's terminal, for as long as it lasts.
-fn needs_of_token(new: &NewToken, now: Timestamp) -> Vec<Need> {
-    let Purpose::Ticket { grants, .. } = &new.purpose else { return Need::to_add_workers().into() };
-    let until = now.plus(new.ttl_secs.unwrap_or(u64::MAX).saturating_mul(1_000_000_000));
-    on_grants(Verb::Read, grants).map(|need| Need { until, ..need }).chain([sees_nodes()]).collect()
+impl Service {
+    /// The rights that reading its tasks' output needs. What a ticket's command prints is for whoever sits at that terminal.
+    pub fn needs_for_logs(&self) -> Vec<Need> {
+        let why =
+            "read what a ticket's command printed: that needs 'read' on all that it was granted";
+        let grants = on_grants(Verb::Read, &self.spec.task.grants).filter(|_| self.spec.is_once());
+        [on_service(Verb::Read, self)].into_iter().chain(grants.map(|need| need.to(why))).collect()
+    }
 }
 
 /// So that a ticket that grants nothing needs something, too.

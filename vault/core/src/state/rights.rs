@@ -143,7 +143,7 @@ impl State {
     }
 
     /// Those that ended make room.
-    fn room_for_tokens(&self) -> usize {
+    pub(super) fn room_for_tokens(&self) -> usize {
         let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
         TOKENS_MAX.saturating_sub(live.count())
     }

@@ -1,12 +1,12 @@
 //! Services: made, changed, changed back, removed; and how the replacement of their tasks goes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Stamp, State, no_version, not_found};
 use crate::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
 use crate::event::{EventAction, changes_of_service};
-use crate::feature::IMAGES;
+use crate::feature::{IMAGES, PEOPLE};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
@@ -100,7 +100,7 @@ impl State {
             let tasks = self.tasks.of_service(service.id);
             tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
         };
-        let used: std::collections::BTreeSet<u64> = running().collect();
+        let used: BTreeSet<u64> = running().collect();
         let back = service.spec_index;
         known.retain(|index, _| *index != spec_index && (*index == back || used.contains(index)));
         while known.len() > FORMER_SPECS_MAX {
@@ -249,6 +249,11 @@ impl State {
         let Some(back) = service.previous.clone() else {
             return paused(stamp, service, update, task, "");
         };
+        if self.level() >= PEOPLE && only_takes_away(&back.task, &service.spec.task) {
+            let why =
+                "; it is not rolled back, since that would give back a secret that was taken away";
+            return paused(stamp, service, update, task, why);
+        }
         let cause = (Cause::Rollback, failure_words(update.word(), "rolled back", task));
         match self.changed(stamp, service.clone(), ServiceSpec::clone(&back), cause) {
             // Whoever saw the specification of before must not put it back unseen.
@@ -262,6 +267,15 @@ impl State {
             }
         }
     }
+}
+
+/// Whether a secret was taken away, and none came in its place. A task must not get it back just by failing.
+fn only_takes_away(before: &TaskSpec, after: &TaskSpec) -> bool {
+    let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
+        spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object).collect()
+    };
+    let (before, after) = (secrets(before), secrets(after));
+    after.len() < before.len() && after.is_subset(&before)
 }
 
 fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &str) -> Service {

@@ -10,6 +10,7 @@ use pki::token::{RootDigest, TokenSecret};
 use proto::v1;
 use ring::hmac;
 use tonic::Status;
+use vault_core::limits::CHALLENGE_SECS;
 use vault_core::state::State;
 use zeroize::Zeroizing;
 
@@ -18,8 +19,6 @@ use crate::api::errors::OrStatus as _;
 use crate::manager::{Manager, RequestContext};
 use crate::os::{clock, entropy};
 
-/// Time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
-const CHALLENGE_SECS: u64 = 120;
 /// Of this process alone, so that it need not remember its challenges.
 static CHALLENGE_KEY: LazyLock<hmac::Key> =
     LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &entropy::random::<32>()));

@@ -10,7 +10,7 @@ use proto::v1::{
     RollbackServiceRequest, UpdateServiceRequest,
 };
 use tonic::{Request, Response, Status};
-use vault_core::access::{Kind, Need, Verb};
+use vault_core::access::{Kind, Rights, Verb};
 use vault_core::task::Task;
 
 use super::{logs, nodes, specs};
@@ -152,10 +152,11 @@ impl Services for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let (reader, asked) = (Reader::of(self, &request)?, request.get_ref());
         let service = rights.find_service(&view.state, &asked.reference).or_status()?;
-        let need = Need::new(Verb::Read, Kind::Service, service.spec.name.as_str());
-        rights.require(&need).or_status()?;
+        let needs = service.needs_for_logs();
+        let require = move |rights: &Rights| needs.iter().try_for_each(|need| rights.require(need));
+        require(&rights).or_status()?;
         let lines = logs::everywhere(self.output(manager), service.id, logs::range_of(asked));
-        let lines = reader.while_allowed(lines, move |rights| rights.require(&need));
+        let lines = reader.while_allowed(lines, require);
         Ok(convert::showing(lines, service.id.object(), service.spec.name.as_str()))
     }
 }

@@ -11,9 +11,10 @@ use crate::access::{
     Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, RefusalKind, Rights,
     Role as Bound, Step, SubjectName, Verb,
 };
-use crate::command::{Actor, NodeUpdate, UpdateService};
+use crate::command::{Actor, NodeUpdate, Turn, UpdateService};
 use crate::driver::DriverName;
 use crate::id::TokenId;
+use crate::service::TICKET_LABEL;
 use crate::service::tests::with;
 use crate::token::{NewToken, Purpose, TokenDigest};
 
@@ -364,4 +365,86 @@ fn one_binding_past_a_subjects_bound_is_refused_until_another_has_ended() {
     world.now = end;
     world.root([give("bob reader a", FOREVER)]);
     assert_eq!(world.state.policy().bindings_of("bob").len(), 1);
+}
+
+#[test]
+fn a_template_is_changed_only_by_those_who_may_use_all_that_it_can_read() {
+    let mut world = shop();
+    let template =
+        NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
+    world.root([Action::Create(Class::Secret, vec![template])]);
+    let (id, number) = (id_of("shop-conf"), 2);
+    let version = NewVersion {
+        id,
+        number,
+        sealed: sealed(),
+        activate: true,
+        canary: 0,
+        label: None,
+        expected: None,
+    };
+    world.root([update(reading("shop-web", &["shop-db", "shop-conf"]))]);
+    assert_eq!(world.by("dev", Action::Rotate(Class::Secret, vec![version.clone()])), Ok(()));
+    world.root([update(reading("shop-pay", &["bank-db", "shop-conf"]))]);
+    for action in [
+        Action::Rotate(Class::Secret, vec![NewVersion { number: 3, ..version }]),
+        Action::Activate(Class::Secret, vec![(id, VersionRef::Number(1))]),
+        Action::Rollback(Class::Secret, vec![id]),
+    ] {
+        let refused = world.asked("dev", action.clone());
+        assert!(
+            refused.starts_with("dev may not change this template") && !refused.contains("bank"),
+            "{refused}"
+        );
+        assert_eq!(world.asked("boss", action), "");
+    }
+}
+
+#[test]
+fn no_task_gets_a_secret_back_by_failing() {
+    for (after, expected) in [(&["shop-key"][..], "bank-db"), (&[], "")] {
+        let (mut world, id) = (shop(), id_of("shop-pay"));
+        world.root([update(reading("shop-pay", after))]);
+        let turn = Turn::GoBack(TaskId::from_entropy(entropy(9)));
+        world.root([Action::ChangeTasks(vec![TaskChange::Turn(
+            id.into(),
+            world.state.index(),
+            turn,
+        )])]);
+        let grants = &world.state.services().get(id).unwrap().spec.task.grants;
+        assert_eq!(grants.first().map_or("", |one| one.name.as_str()), expected);
+    }
+}
+
+#[test]
+fn a_tickets_command_is_neither_read_nor_run_again_by_those_who_may_not_have_its_secrets() {
+    let mut world = shop();
+    let labels = Labels::parse([(TICKET_LABEL.to_owned(), "node".to_owned())].into()).unwrap();
+    let spec = ServiceSpec { labels, ..reading("ticket-1", &["bank-db"]) };
+    world.root([create(spec.clone())]);
+    let reads = |session, name| {
+        let needs = world.state.services().get(id_of(name)).unwrap().needs_for_logs();
+        needs.iter().all(|need| world.rights(session).require(need).is_ok())
+    };
+    assert_eq!(
+        [reads("ops", "shop-pay"), reads("ops", "ticket-1"), reads("boss", "ticket-1")],
+        [true, false, true]
+    );
+    assert_ne!(world.asked("ops", update(ServiceSpec { replicas: 2, ..spec })), "");
+}
+
+#[test]
+fn no_team_takes_the_last_room_for_bindings_or_tokens() {
+    let mut world = shop();
+    let bound = (0..200)
+        .take_while(|n| world.by("lead", give(&format!("app reader shop-{n}"), FOREVER)).is_ok());
+    assert_eq!(bound.count(), 89, "beside the one that it had");
+    assert_eq!(world.asked("boss", give("app reader bank-db", FOREVER)), "");
+    let Action::CreateToken(new) = ticket("shop-db") else { panic!("it is one") };
+    let numbered = |n: usize| {
+        let (id, digest) = (id_of(&n.to_string()).into(), TokenDigest(bytes_of(&n.to_string())));
+        Action::CreateToken(NewToken { id, digest, ..new.clone() })
+    };
+    assert_eq!((0..1_000).take_while(|n| world.by("dev", numbered(*n)).is_ok()).count(), 500);
+    assert_eq!(world.asked("boss", token(Role::Worker, Purpose::Join { returning: None })), "");
 }

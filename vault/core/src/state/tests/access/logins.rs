@@ -75,3 +75,10 @@ fn who_is_suspended_neither_logs_in_nor_has_the_rights_of_the_sockets_group() {
         "another host's user"
     );
 }
+
+#[test]
+fn a_login_that_is_sent_again_after_its_logout_is_refused() {
+    let mut world = World::of(&["bob developer *"]);
+    world.root([Action::Access(Step::Logout(key_of("bob"))), log_in("other", "bob", None)]);
+    assert!(world.by("bob", log_in("bob", "bob", None)).is_err());
+}
