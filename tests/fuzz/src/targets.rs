@@ -8,6 +8,7 @@ use pki::csr::{self, CSR_BYTES_MAX};
 use pki::external::{self, Wanted};
 use pki::identity::{Claim, Role};
 use pki::import::{Import, import};
+use pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
 use pki::pem::pem_to_der;
 use pki::token::JoinToken;
 use pki::validity::Validity;
@@ -31,7 +32,7 @@ use vault_core::template::{Asked, Effort, Subject, Template};
 pub type Hostile = fn(&[u8]);
 
 /// Every target with its name, and the golden vectors that it starts from.
-pub const ALL: [(&str, Hostile, &[&str]); 16] = [
+pub const ALL: [(&str, Hostile, &[&str]); 17] = [
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
     ("csr", request, &[]),
@@ -40,6 +41,7 @@ pub const ALL: [(&str, Hostile, &[&str]); 16] = [
     ("keyring", keyring, &["keyring", "sealed-file"]),
     ("labels", labels, &[]),
     ("log_segment", log_segment, &["log-segment"]),
+    ("login", login, &[]),
     ("name", name, &[]),
     ("node", node, &["node", "sealed-file"]),
     ("object_id", object_id, &[]),
@@ -181,6 +183,16 @@ pub fn root(data: &[u8]) {
         Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
     if import(&wanted, &vault::os::entropy::source()).is_ok() {
         assert_eq!(pem_to_der(text).map(|all| all.len()), Ok(1));
+    }
+}
+
+/// What a stranger sends to log in, and the line that somebody is given for it. The signatures are of another message.
+pub fn login(data: &[u8]) {
+    let armored = certificate_pem(data).replace("CERTIFICATE", "SSH SIGNATURE");
+    assert!(pki::ssh::verify(&armored, SSH_NAMESPACE, b"never signed").is_err());
+    let Ok(text) = std::str::from_utf8(data) else { return };
+    if let Ok(line) = LoginLine::parse(text) {
+        assert_eq!(line.to_text().as_str(), text);
     }
 }
 

@@ -232,6 +232,31 @@ fn each_role_does_what_it_may_and_is_refused_the_rest() {
 }
 
 #[test]
+fn a_registrys_credential_needs_use_and_the_labels_of_a_plugins_secret_need_all_names() {
+    let mut world = shop();
+    let pulling = |name| {
+        with(reading("shop-x", &[name]), |task| {
+            task.grants[0].purpose = crate::service::Purpose::Registry
+        })
+    };
+    assert_eq!(world.asked("ci", create(pulling("shop-db"))), "");
+    assert!(world.asked("ci", create(pulling("bank-db"))).starts_with("ci may not use"));
+    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
+    world.root([Action::Create(
+        Class::Secret,
+        vec![NewObject { driver, ..new_secret(9, "shop-y") }],
+    )]);
+    let relabel = |id| {
+        Action::Update(
+            Class::Secret,
+            UpdateObject { id, expected: None, labels: Some(Labels::default()), limit: None },
+        )
+    };
+    assert_eq!(world.asked("dev", relabel(id_of("shop-db"))), "");
+    assert!(world.asked("dev", relabel(id(9))).contains("what a plugin is asked"));
+}
+
+#[test]
 fn a_rollback_needs_use_of_what_it_brings_back() {
     let mut world = shop();
     world.root([update(reading("shop-pay", &[]))]);
