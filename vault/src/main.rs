@@ -6,6 +6,10 @@ use vault::recovery::backup::keygen;
 use vault::runner;
 use vault_memory::WipingAllocator;
 
+// The C library's allocator serves half as many calls (docs/notes/performance.md).
+#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
+compile_error!("a release needs jemalloc: build it without --no-default-features");
+
 #[global_allocator]
 static ALLOCATOR: WipingAllocator = WipingAllocator;
 

@@ -1,7 +1,6 @@
 //! System calls that a starting task needs and that have no safe form elsewhere. Each function here
 //! is safe to call from any safe code; what it does to the process is said on it.
 
-use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::mpsc;
@@ -166,10 +165,11 @@ pub fn new_session_keyring() -> io::Result<()> {
 
 /// Gives memory that was freed back to the kernel: after a start or a snapshot much was in use for a moment.
 pub fn release_free_memory() {
-    let (unread, unwritten) = (std::ptr::null_mut(), std::ptr::null_mut());
+    #[cfg(feature = "jemalloc")]
     // SAFETY: this name takes and gives no value; what is in use stays as it is. The answer is of no use: the
     // pages go a moment later all the same.
     unsafe {
+        let (unread, unwritten) = (std::ptr::null_mut(), std::ptr::null_mut());
         tikv_jemalloc_sys::mallctl(PURGE_ALL.as_ptr(), unread, std::ptr::null_mut(), unwritten, 0)
     };
     #[cfg(target_env = "gnu")]
@@ -180,7 +180,8 @@ pub fn release_free_memory() {
 }
 
 /// What jemalloc calls it, for all of its heaps at once.
-const PURGE_ALL: &CStr = c"arena.4096.purge";
+#[cfg(feature = "jemalloc")]
+const PURGE_ALL: &std::ffi::CStr = c"arena.4096.purge";
 
 /// How the C library's allocator, which keeps the sealed values, is to keep memory: few heaps, so that little
 /// lies idle in each of them; the largest blocks on their own, so that they go back to the kernel when they are
