@@ -10,8 +10,11 @@ use std::time::{Duration, Instant};
 /// at most. The machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Between two looks, at the least and at the most.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A pause is one part in so many of the time that was waited already.
+const PAUSE_SHARE: u32 = 10;
 
 /// Returns once the condition holds; panics with `what` if it does not within `PATIENCE`.
 #[track_caller]
@@ -19,7 +22,7 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < PATIENCE, "not within {} s: {what}", PATIENCE.as_secs());
-        thread::sleep(PAUSE);
+        pause(start);
     }
 }
 
@@ -44,8 +47,13 @@ pub fn wait_until_none<T: Debug>(what: &str, mut left: impl FnMut() -> Vec<T>) {
             return;
         }
         assert!(start.elapsed() < PATIENCE, "{what}, after {} s: {found:?}", PATIENCE.as_secs());
-        thread::sleep(PAUSE);
+        pause(start);
     }
+}
+
+/// Most looks start a program that calls a daemon: one after the other, they take a core from what is waited for.
+fn pause(start: Instant) {
+    thread::sleep((start.elapsed() / PAUSE_SHARE).clamp(PAUSE_MIN, PAUSE_MAX));
 }
 
 /// Ends threads that look at this, once it is dropped: also when a test panics, whose scope would wait for them for ever.
@@ -63,7 +71,7 @@ pub fn holds_for(what: &str, time: Duration, mut condition: impl FnMut() -> bool
     let start = Instant::now();
     while start.elapsed() < time {
         assert!(condition(), "not any more after {:?}: {what}", start.elapsed());
-        thread::sleep(PAUSE * 20);
+        thread::sleep(PAUSE_MAX);
     }
 }
 
