@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tests::cluster::{form, join, leader, nodes, token, voters};
+use tests::wait::Over;
 use tests::wire::field;
 use tests::{Wire, wait_until};
 
@@ -59,11 +60,11 @@ fn a_manager_with_40_mb_to_catch_up_joins_and_no_write_waits_for_it() {
             let times = going_on.map(|number| create(&wire, &format!("small-{number}"), b"value"));
             times.collect::<Vec<_>>()
         });
-        let start = Instant::now();
+        let (over, start) = (Over(&votes), Instant::now());
         join(&nodes[3], lead, &token).said();
         wait_until("it votes", || voters(lead) == 4);
         let took = start.elapsed();
-        votes.store(true, Ordering::Relaxed);
+        drop(over);
         (writing.join().expect("each write is taken"), took)
     });
     let all = SECRETS + BEFORE + meanwhile.len();
