@@ -8,13 +8,14 @@ use crate::seeds::{self, child};
 /// Seeds that may run until one is red. The rarest bug of them is met by every fourth seed.
 const SEEDS: u64 = 24;
 
-/// A bug, the first seed that found it when this was written, and what the simulation says of it: one of these.
+/// A bug, a seed that found it soon when this was written, and what the simulation says of it: one of these.
 type Found = (&'static str, u64, &'static [&'static str]);
 
 /// Looked for each time.
 const ALWAYS: [Found; 2] = [
-    // Raft's own library may be the first to see that entries are gone, and ends that manager.
-    ("acknowledged-before-flush", 3, &["old version of key ", "stale: ", "log reversion"]),
+    // Raft's own library may be the first to see that entries are gone, and ends that manager. Such a seed takes ten times as
+    // long: it waits in vain for everybody to go on.
+    ("acknowledged-before-flush", 5, &["old version of key ", "stale: ", "log reversion"]),
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
 /// Looked for with `COFFER_PLANTED_SEEDS`.
