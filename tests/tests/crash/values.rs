@@ -67,7 +67,7 @@ async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
     running.until_rotated().await;
     note_values(&running, drawn);
     let view = manager.consensus().view();
-    // There is no unlock key.
+    // There is no unlock key, and no API root.
     let own = Kind::OWN.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
     own.for_each(|sealed| drawn.note(&sealed.nonce));
     running.stop().await;
@@ -96,7 +96,8 @@ async fn no_nonce_of_a_value_or_a_file_comes_twice_over_copies_of_the_disk() {
     for _ in 0..LIVES {
         live(&FaultyDisk::from(image.clone()), &scratch, &mut drawn).await;
     }
-    let least = LIVES * (VALUES * 4 + Kind::OWN.len() + 2);
+    // Beside the values: the root's key, two tokens, and three files.
+    let least = LIVES * (VALUES * 4 + 6);
     println!("{} nonces and salts", drawn.0.len());
     assert!(drawn.0.len() > least, "{} of {least}", drawn.0.len());
 }

@@ -259,6 +259,7 @@ fn commands_that_the_guides_name_are_there() {
         // There the words are those that keys are derived from.
         for named in named.filter(|_| name != "formats.md") {
             let words = named.split_whitespace().skip(1).take_while(|word| *word != "--");
+            let words = words.map(|word| word.trim_matches('\''));
             let words: Vec<&str> = words.filter(|word| word.is_ascii()).collect();
             let command = words.iter().take_while(|word| !word.starts_with('-'));
             let help = Run::of(clean(&binaries::coffer()).args(command).arg("--help"), b"");

@@ -97,7 +97,11 @@ impl Drop for Ground<'_> {
 
 /// A folder that every task can write into, and sees.
 fn open_folder() -> PathBuf {
-    let folder = tests::binaries::folder().join(tests::scratch::random_name());
+    let built = tests::binaries::folder();
+    // A task has scratch folders of its own: what is built in the host's is hidden from it.
+    let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
+    let parent = if is_hidden { Path::new("/var/cache") } else { built };
+    let folder = parent.join(tests::scratch::random_name());
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
     folder

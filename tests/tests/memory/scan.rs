@@ -74,7 +74,7 @@ fn no_call_leaves_a_value_in_memory() {
         refused(reading(&["secret", "create", "not/a/name", "-"]), "invalid name");
         refused(reading(&["secret", "rotate", "missing", "-"]), "not found");
         left("after refusals");
-        assert_eq!(node.coffer(&["secret", "read", "db"]).said().as_bytes(), value);
+        assert_eq!(node.coffer(&["secret", "read", "db"]).said(), String::from_utf8_lossy(&value));
         left("after its value was read");
         node.coffer(&["secret", "ls"]).said();
         node.coffer(&["secret", "inspect", "db"]).said();
