@@ -44,7 +44,7 @@ impl Swarm for Daemon {
         }
         self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
         if force_new_cluster {
-            let found = self.force_new_cluster().await;
+            let found = Box::pin(self.force_new_cluster()).await;
             let found = found.map_err(|error| errors::of_force(&error))?;
             let manager = self.manager()?;
             let tokens = self.join_tokens().await?;
