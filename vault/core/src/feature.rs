@@ -17,7 +17,7 @@ impl Level {
     /// What every version of the program knows; also of entries that name no level.
     pub const FIRST: Self = Self(1);
     /// The highest level that this version knows.
-    const KNOWN: Self = Self(11);
+    const KNOWN: Self = Self(12);
 
     /// The highest level that this program knows.
     pub fn known() -> Self {
@@ -70,6 +70,9 @@ pub const VARIABLES: Level = Level(10);
 
 /// Since when people have identities and bindings, and every command is judged by them.
 pub const PEOPLE: Level = Level(11);
+
+/// Since when programs log in, rights can be asked for, and the heads of the audit are in the state.
+pub const PIPELINES: Level = Level(12);
 
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
