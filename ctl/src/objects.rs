@@ -305,6 +305,8 @@ pub(crate) struct AuditRecord {
     pub(crate) binding: String,
     /// What changed about access, or the right that was missing.
     pub(crate) detail: String,
+    pub(crate) address: String,
+    pub(crate) note: String,
 }
 
 /// The user that managers record for whoever came over the network.

@@ -17,12 +17,14 @@ pub mod secret_access;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use pki::issued::Record as Issued;
 use tokio::sync::watch;
 use vault_core::access::Caller;
-use vault_core::attribution::Attribution;
+use vault_core::attribution::{Attribution, Note};
 use vault_core::command::{Actor, Outcome};
 use vault_core::id::ObjectId;
 use vault_core::places::LimitKey;
@@ -64,6 +66,14 @@ pub struct Called {
     pub key: Option<LimitKey>,
     pub touched: Vec<ObjectId>,
     pub outcome: u32,
+}
+
+/// What a call leaves for its record while it is answered.
+#[derive(Debug, Default)]
+pub struct Audited {
+    /// Set once the record is the log's to keep.
+    pub is_logged: AtomicBool,
+    pub note: Mutex<Note>,
 }
 
 /// The way to the audit. Copies lead to the same one.

@@ -34,6 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use pki::rotation::Generation;
 use vault_core::access::Rights;
+use vault_core::attribution::Note;
 use vault_core::cluster::Cluster;
 use vault_core::command::{Action, Actor, Command, Outcome, Refusal};
 use vault_core::feature::{self, LevelTooLow};
@@ -51,7 +52,7 @@ use vault_core::unlock::UnlockKey;
 use vault_core::versioned::{Class, Version};
 use vault_memory::{GuardError, Guarded};
 
-use crate::audit::Audit;
+use crate::audit::{Audit, Audited};
 use crate::os::disk_space::{RESERVE_BYTES, Space};
 use crate::os::state_dir::HomeError;
 use crate::raft::{Consensus, Freshness, ProposeError, Start, StartError, View};
@@ -154,8 +155,14 @@ pub struct RequestContext {
     /// The cluster itself has none, and may do everything.
     pub actor: Option<Actor>,
     pub request: Option<RequestId>,
-    /// Set once the log keeps the record of this call.
-    pub is_logged: Option<Arc<AtomicBool>>,
+    pub audited: Option<Arc<Audited>>,
+}
+
+impl RequestContext {
+    /// Puts text of the caller's choosing into the audit record of this call, whether it is refused later or not.
+    pub fn note(&self, text: &str) {
+        self.audited.iter().for_each(|audited| *audited.note.lock() = Note::new(text));
+    }
 }
 
 /// How much a manager may take of its node.
@@ -449,13 +456,14 @@ impl Manager {
         // The level only rises: what a view allows stays allowed.
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
-        let RequestContext { actor, request, is_logged } = context;
+        let RequestContext { actor, request, audited } = context;
         let _counted = self.require_budget(actor.as_ref(), &action)?;
-        let actor = actor.map(|actor| Actor { node: Some(self.node_id()), ..actor });
+        let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
+        let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let command = Command { at: self.now(), request, actor, action };
         let (index, outcome) = self.consensus.propose(command).await?;
-        if let Some(is_logged) = is_logged {
-            is_logged.store(true, Ordering::Relaxed);
+        if let Some(audited) = audited {
+            audited.is_logged.store(true, Ordering::Relaxed);
         }
         Changed::of(index, outcome)
     }

@@ -167,6 +167,8 @@ pub(super) fn audit_record(wire: v1::AuditRecord) -> Result<AuditRecord, CallErr
         login: wire.login,
         binding: wire.binding,
         detail: wire.detail,
+        address: wire.address,
+        note: wire.note,
     })
 }
 

@@ -66,7 +66,13 @@ fn plain(record: &AuditRecord) -> String {
     if record.is_remote() {
         [uid, pid] = ["remote", "-"].map(str::to_owned);
     }
-    let notes = [("", &record.detail), ("binding: ", &record.binding), ("by ", &record.login)];
+    let notes = [
+        ("", &record.detail),
+        ("binding: ", &record.binding),
+        ("by ", &record.login),
+        ("from ", &record.address),
+        ("note: ", &record.note),
+    ];
     for (label, note) in notes.into_iter().filter(|(_, note)| !note.is_empty()) {
         objects = format!("{objects}   {label}{note}");
     }
@@ -118,6 +124,8 @@ fn fields(record: &AuditRecord) -> Value {
         "Login": record.login,
         "Binding": record.binding,
         "Detail": record.detail,
+        "Address": record.address,
+        "Note": record.note,
     })
 }
 
@@ -223,6 +231,8 @@ mod tests {
             login: String::new(),
             binding: String::new(),
             detail: String::new(),
+            address: String::new(),
+            note: String::new(),
         }
     }
 
@@ -244,7 +254,7 @@ mod tests {
             "{\"Number\":5,\"Time\":\"1970-01-01T00:00:01.500000000Z\",\"UID\":0,\"PID\":4194304,\
              \"Call\":\"/coffer.v1.Secrets/Create\",\"Outcome\":\"OK\",\"Objects\":[\"id1\"],\
              \"RequestID\":\"ab\",\"Index\":9,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1,\
-             \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\"}"
+             \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\",\"Address\":\"\",\"Note\":\"\"}"
         );
     }
 

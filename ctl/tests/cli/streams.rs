@@ -190,7 +190,7 @@ fn the_last_records_are_a_table_or_json() {
     let expected = "{\"Number\":2,\"Time\":\"2026-11-20T20:31:12.000000000Z\",\"UID\":1000,\"PID\":77,\
                     \"Call\":\"/coffer.v1.Secrets/Create\",\"Outcome\":\"NotFound\",\"Objects\":[\"i\"],\
                     \"RequestID\":\"ab\",\"Index\":4,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1,\
-                    \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\"}\n";
+                    \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\",\"Address\":\"\",\"Note\":\"\"}\n";
     assert_eq!(json, printed(expected));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
     let text = "cofferd ended the stream; go on with 'coffer audit tail -f'\n";

@@ -185,6 +185,12 @@ pub struct Actor {
     /// The digest of that key.
     #[prost(bytes = "vec", tag = "9")]
     pub key: ::prost::alloc::vec::Vec<u8>,
+    /// The IP address of a caller on another machine.
+    #[prost(string, tag = "50")]
+    pub address: ::prost::alloc::string::String,
+    /// For the audit record: printable ASCII, 255 bytes at most.
+    #[prost(string, tag = "51")]
+    pub note: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCluster {

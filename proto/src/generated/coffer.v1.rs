@@ -2601,6 +2601,12 @@ pub struct AuditRecord {
     /// What changed about access, as "grant alice reader shop-*"; or the right that was missing.
     #[prost(string, tag = "46")]
     pub detail: ::prost::alloc::string::String,
+    /// The IP address of a caller on another machine.
+    #[prost(string, tag = "50")]
+    pub address: ::prost::alloc::string::String,
+    /// Text that the caller or its provider chose, escaped.
+    #[prost(string, tag = "51")]
+    pub note: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyAuditRequest {

@@ -1,5 +1,6 @@
 //! What the log holds, and what comes of it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pki::client::Holder;
@@ -7,6 +8,7 @@ use pki::public;
 use pki::rotation::Generation;
 
 use crate::access::{self, AccessRefusal, Caller};
+use crate::attribution::Note;
 use crate::backups;
 use crate::cluster::{ApiRoot, Cluster};
 use crate::driver::Driver;
@@ -55,12 +57,25 @@ pub struct Actor {
     pub caller: Option<Caller>,
     /// The key that it proved on another machine. The state says whose session that is, if anybody's.
     pub key: Option<public::KeyDigest>,
+    /// Where a caller on another machine connected from.
+    pub address: Option<IpAddr>,
+    /// For the audit record of its call.
+    pub note: Note,
 }
 
 impl Actor {
     /// The cluster itself.
-    pub const NOBODY: Self =
-        Self { uid: 0, pid: 0, call: 0, node: None, client: None, caller: None, key: None };
+    pub const NOBODY: Self = Self {
+        uid: 0,
+        pid: 0,
+        call: 0,
+        node: None,
+        client: None,
+        caller: None,
+        key: None,
+        address: None,
+        note: Note::NONE,
+    };
 }
 
 /// Everything that changes the state. Values are sealed and IDs chosen before it is proposed.

@@ -11,7 +11,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 use vault_core::access::{Call, Caller, Need, Rights, Who, may};
-use vault_core::attribution::Attribution;
+use vault_core::attribution::{Attribution, Note};
 use vault_core::command::Actor;
 use vault_core::id::ObjectId;
 use vault_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -193,10 +193,12 @@ impl Visit {
             client,
             caller,
             key,
+            address: peer.and_then(|peer| peer.address),
+            note: Note::NONE,
         };
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
-        let admitted = Admitted { actor, is_logged: Arc::default() };
+        let admitted = Admitted { actor, audited: Arc::default() };
         Self { call, admitted, key, rights: Rights::default() }
     }
 
@@ -204,7 +206,7 @@ impl Visit {
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let (code, touched) = (code_of(response), response.extensions().get::<Touched>());
         daemon.meters().calls.count(code.into());
-        if self.admitted.is_logged.load(Ordering::Relaxed) {
+        if self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
         }
         let attribution = self.attribution(daemon, response);
@@ -213,9 +215,10 @@ impl Visit {
             .map(|key| if let LimitKey::Address(_) = key { LimitKey::Strangers } else { key });
         let touched: Vec<ObjectId> = touched.map_or_else(Vec::new, |one| one.objects.clone());
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
+        let note = self.admitted.audited.note.lock().clone();
         let called = Called {
             at: clock::now(),
-            actor: self.admitted.actor,
+            actor: Actor { note, ..self.admitted.actor },
             attribution,
             key,
             touched,
@@ -232,9 +235,8 @@ impl Visit {
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
         let detail = detail_of(response);
         let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
-        if let LimitKey::Address(from) = key {
-            let gap = if detail.is_empty() { "" } else { ": " };
-            return Attribution::of(&Rights::default(), None, format!("from {from}{gap}{detail}"));
+        if let LimitKey::Address(_) = key {
+            return Attribution::of(&Rights::default(), None, detail);
         }
         // A call that was refused before any right was looked at has an author all the same.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());

@@ -1,7 +1,6 @@
 //! Messages to checked types, and objects to messages.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use prost::Message;
 use proto::v1;
@@ -23,6 +22,7 @@ use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
 
 use super::request_error::RequestError;
+use crate::audit::Audited;
 use crate::manager::{Manager, RequestContext};
 
 /// A task's command as it is listed. Ten thousand tasks then fit one answer.
@@ -31,12 +31,11 @@ const COMMAND_SHOWN_BYTES: usize = 100;
 /// Stands in place of a command for those who may see a service, and not read it.
 pub(super) const HIDDEN: &str = "(hidden)";
 
-/// What a call acts for. The log's own record of it is known by `is_logged`.
+/// What a call acts for.
 #[derive(Clone)]
 pub(super) struct Admitted {
     pub actor: Actor,
-    /// Set once the call's record is the log's to keep.
-    pub is_logged: Arc<AtomicBool>,
+    pub audited: Arc<Audited>,
 }
 
 /// Beside the answer of a call that only said what it would do.
@@ -79,7 +78,7 @@ pub(super) fn request_context<T>(
     Ok(RequestContext {
         request: self::request_id(request_id)?.map(|id| owned_by(&actor, id)),
         actor: Some(actor),
-        is_logged: admitted.map(|admitted| Arc::clone(&admitted.is_logged)),
+        audited: admitted.map(|admitted| Arc::clone(&admitted.audited)),
     })
 }
 

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub(super) struct Peer {
     pub counted_as: LimitKey,
     /// Set for one that came over the network.
     pub proof: Option<Proof>,
+    pub address: Option<IpAddr>,
 }
 
 /// What somebody on another machine proved.
@@ -108,6 +110,7 @@ pub(super) struct Connection {
 /// Who is at the other end of a connection that came by TLS.
 pub(super) struct RemotePeer {
     pub proof: Proof,
+    pub address: IpAddr,
     /// Done once the connection is closed.
     pub cut: oneshot::Receiver<Infallible>,
 }
@@ -136,7 +139,13 @@ async fn accept(
             let (uid, pid) = (peer.uid(), peer.pid());
             Ok((
                 stream,
-                Peer { uid, pid, counted_as: LimitKey::User(counted_as(uid)), proof: None },
+                Peer {
+                    uid,
+                    pid,
+                    counted_as: LimitKey::User(counted_as(uid)),
+                    proof: None,
+                    address: None,
+                },
             ))
         });
         match accepted {
@@ -168,7 +177,8 @@ const NOBODY: u32 = u32::MAX - 1;
 impl Connection {
     /// One that came by TLS, and ends here. Whoever carries it looks whether its place is lost.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
-        let peer = Peer { uid: NOBODY, pid: None, counted_as: key, proof: Some(remote.proof) };
+        let (proof, address) = (Some(remote.proof), Some(remote.address));
+        let peer = Peer { uid: NOBODY, pid: None, counted_as: key, proof, address };
         let (stream, said) = (Corked::new(stream), VecDeque::new());
         Self { stream, peer, cut: Some(remote.cut), said, place: None, _open: None }
     }

@@ -212,7 +212,7 @@ impl Door {
         };
         tokio::select! {
             // A client that reads nothing keeps no place by that.
-            _ = place.keep(carry(stream, (proof, key), unknown, &self.servers)) => {}
+            _ = place.keep(carry(stream, (proof, key, from), unknown, &self.servers)) => {}
             () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
     }
@@ -244,7 +244,7 @@ fn unauthorized(why: &str) -> String {
 /// Behind TLS it is served as one of this machine is. `unknown` says why it is a stranger, if it is one.
 async fn carry(
     stream: TlsStream<TcpStream>,
-    (proof, key): (Proof, LimitKey),
+    (proof, key, from): (Proof, LimitKey, SocketAddr),
     unknown: Option<String>,
     servers: &Servers,
 ) {
@@ -253,7 +253,8 @@ async fn carry(
     let (_carried, cut) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
     let speaking = async move {
-        let mut connection = Connection::of_remote(theirs, key, RemotePeer { proof, cut });
+        let remote = RemotePeer { proof, address: from.ip().to_canonical(), cut };
+        let mut connection = Connection::of_remote(theirs, key, remote);
         match (connection.greeting().await, unknown) {
             (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),

@@ -7,13 +7,14 @@
 //! length u16, name | length u8, serial number
 //! Version 5 is for several calls: has a certificate u8 | that, as in version 4 | number of calls u32, before the node.
 //! Version 6 is version 5 with four texts before the node, each length u16, text: identity, login, binding, detail.
+//! Version 7 is version 6 with two more texts: the caller's address, and the note.
 
 use std::sync::Arc;
 
 use pki::client::Holder;
 use pki::issued::Record as Issued;
 use vault_core::access::Call;
-use vault_core::attribution::Attribution;
+use vault_core::attribution::{Attribution, Note};
 use vault_core::command::Actor;
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::time::Timestamp;
@@ -27,6 +28,8 @@ const VERSION_WITH_CLIENT: u8 = 4;
 const VERSION_OF_SEVERAL: u8 = 5;
 /// The same with who it was, and by which right.
 const VERSION_WITH_ATTRIBUTION: u8 = 6;
+/// The same with an address and a note.
+const VERSION_WITH_NOTE: u8 = 7;
 /// The same without the node.
 const VERSION_WITHOUT_NODE: u8 = 1;
 /// In place of a node that is not known.
@@ -63,6 +66,10 @@ impl Record {
         let is_refused = self.index != 0 && self.outcome != 0;
         self.touched.truncate(if is_refused { REFUSED_OBJECTS_MAX } else { OBJECTS_MAX });
         self.touched.shrink_to_fit();
+        let of_state = self.attribution.as_mut().map(|one| std::mem::take(&mut one.note));
+        if self.actor.note == Note::NONE {
+            self.actor.note = of_state.unwrap_or_default();
+        }
         self
     }
 
@@ -76,6 +83,7 @@ impl Record {
 
     fn version(&self) -> u8 {
         match (&self.actor.client, self.issued.as_slice()) {
+            _ if self.actor.address.is_some() || self.actor.note != Note::NONE => VERSION_WITH_NOTE,
             _ if self.attribution.is_some() => VERSION_WITH_ATTRIBUTION,
             _ if self.times != 1 => VERSION_OF_SEVERAL,
             (Some(_), _) => VERSION_WITH_CLIENT,
@@ -123,11 +131,20 @@ impl Record {
         if version >= VERSION_OF_SEVERAL {
             bytes.extend_from_slice(&self.times.to_le_bytes());
         }
-        if let Some(Attribution { identity, login, binding, detail }) = self.attribution.as_deref()
-        {
+        if version >= VERSION_WITH_ATTRIBUTION {
+            let nobody = Attribution::default();
+            let Attribution { identity, login, binding, detail, .. } =
+                self.attribution.as_deref().unwrap_or(&nobody);
             for text in [identity, login, binding, detail] {
                 put_text(&mut bytes, text);
             }
+        }
+        if version >= VERSION_WITH_NOTE {
+            put_text(
+                &mut bytes,
+                &self.actor.address.map_or_else(String::new, |one| one.to_string()),
+            );
+            put_text(&mut bytes, self.actor.note.as_str());
         }
         let node = self.actor.node.map_or(NO_NODE, |node| *node.object().as_bytes());
         bytes.extend_from_slice(&node);
@@ -137,7 +154,7 @@ impl Record {
     /// Reads a record; `None` for one of a newer version.
     pub(super) fn decode(number: u64, bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
-        if !(VERSION_WITHOUT_NODE..=VERSION_WITH_ATTRIBUTION).contains(version) {
+        if !(VERSION_WITHOUT_NODE..=VERSION_WITH_NOTE).contains(version) {
             return None;
         }
         let mut rest = rest;
@@ -183,9 +200,13 @@ impl Record {
             _ => 1,
         };
         let attribution = match *version {
-            VERSION_WITH_ATTRIBUTION => Some(Box::new(take_attribution(&mut rest)?)),
+            VERSION_WITH_ATTRIBUTION.. => Some(Box::new(take_attribution(&mut rest)?)),
             _ => None,
         };
+        if *version >= VERSION_WITH_NOTE {
+            actor.address = take_text(&mut rest)?.parse().ok();
+            actor.note = Note::new(take_text(&mut rest)?);
+        }
         if has_request > 1 || !rest.is_empty() {
             return None;
         }
@@ -230,7 +251,13 @@ fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
 
 fn take_attribution(bytes: &mut &[u8]) -> Option<Attribution> {
     let mut text = || take_text(bytes).map(str::to_owned);
-    Some(Attribution { identity: text()?, login: text()?, binding: text()?, detail: text()? })
+    Some(Attribution {
+        identity: text()?,
+        login: text()?,
+        binding: text()?,
+        detail: text()?,
+        note: Note::NONE,
+    })
 }
 
 fn take_client(bytes: &mut &[u8]) -> Option<Holder> {
@@ -287,7 +314,8 @@ mod tests {
         let several_of_client = Record { times: 9, ..with_client.clone() };
         let [identity, login, binding, detail] =
             ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
-        let attribution = Some(Box::new(Attribution { identity, login, binding, detail }));
+        let attribution =
+            Some(Box::new(Attribution { identity, login, binding, detail, note: Note::NONE }));
         for (golden, record) in [
             ("audit-record-6", Record { attribution, ..record.clone() }),
             ("audit-record-2", record),

@@ -122,7 +122,7 @@ impl State {
             let identity = self.policy.who_logs_in(*by, *code, now).map(|one| one.name.to_string());
             let login = Session { key: *session, by: *by, until: now }.to_string();
             let identity = identity.unwrap_or_default();
-            return Some(Attribution { identity, login, binding: String::new(), detail });
+            return Some(Attribution { identity, login, detail, ..Attribution::default() });
         }
         let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
         Attribution::of(&rights, needs.first().and_then(|need| rights.binding_for(need)), detail)

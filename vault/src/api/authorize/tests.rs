@@ -13,7 +13,8 @@ use crate::os::disk_space::Space;
 use crate::storage::log;
 use crate::testing::{self, TestFolder};
 
-const PEER: Peer = Peer { uid: 1000, pid: Some(77), counted_as: LimitKey::User(1000), proof: None };
+const PEER: Peer =
+    Peer { uid: 1000, pid: Some(77), counted_as: LimitKey::User(1000), proof: None, address: None };
 
 async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let folder = testing::folder();
@@ -88,7 +89,13 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
     for (uid, expected) in
         [(own, (Code::Ok, true)), (own.wrapping_add(1), (Code::PermissionDenied, false))]
     {
-        let peer = Peer { uid, pid: Some(77), counted_as: LimitKey::User(uid), proof: None };
+        let peer = Peer {
+            uid,
+            pid: Some(77),
+            counted_as: LimitKey::User(uid),
+            proof: None,
+            address: None,
+        };
         assert_eq!(call(&daemon, Call::BackupSave.path(), Some(peer)).await, expected);
         let outcome = if expected.1 { 0 } else { 7 };
         records_wanted.push((uid, 77, Call::BackupSave.number(), outcome));

@@ -192,13 +192,15 @@ fn message(record: &Record) -> v1::AuditRecord {
     // Where nobody called, the nodes that got certificates say what it is about.
     let issued = record.issued.iter().filter(|_| call.is_none()).filter_map(|one| node(one));
     let hex = |id: &[u8; 16]| id.map(|byte| format!("{byte:02x}")).concat();
-    let Attribution { identity, login, binding, detail } =
+    let Attribution { identity, login, binding, detail, .. } =
         record.attribution.as_deref().cloned().unwrap_or_default();
     v1::AuditRecord {
         identity,
         login,
         binding,
         detail,
+        address: record.actor.address.map_or_else(String::new, |one| one.to_string()),
+        note: record.actor.note.as_str().to_owned(),
         number: record.number,
         at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
         uid: record.actor.uid,

@@ -6,6 +6,7 @@ use pki::client::Holder;
 use pki::rotation::Generation;
 use proto::stored::{self, command::Action as Stored};
 use vault_core::access::Caller;
+use vault_core::attribution::Note;
 use vault_core::command::{
     Action, Actor, Command, CreateCluster, DestroyVersion, NewObject, NewVersion, RaiseLevel,
     Resealed, SealedAt, TaskChange, TaskReport, UpdateObject, UseEpoch,
@@ -51,11 +52,13 @@ fn actor_to(actor: &Actor) -> stored::Actor {
         client: client.map_or_else(String::new, |client| client.name().to_owned()),
         serial: client.map_or_else(Vec::new, |client| client.serial().to_vec()),
         key: actor.key.map_or_else(Vec::new, |key| key.bytes().to_vec()),
+        address: actor.address.map_or_else(String::new, |address| address.to_string()),
+        note: actor.note.as_str().to_owned(),
     }
 }
 
 fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
-    let stored::Actor { uid, pid, call, node, caller, client, serial, key } = actor;
+    let stored::Actor { uid, pid, call, node, caller, client, serial, key, address, note } = actor;
     let is_remote = !client.is_empty() || !serial.is_empty();
     Ok(Actor {
         uid,
@@ -65,6 +68,8 @@ fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
         caller: caller_from(caller),
         client: is_remote.then(|| Arc::new(Holder::new(&client, &serial))),
         key: (!key.is_empty()).then(|| access::key_from(&key)).transpose()?,
+        address: address.parse().ok(),
+        note: Note::new(&note),
     })
 }
 
