@@ -18,7 +18,6 @@ mod service;
 mod settings;
 mod stack;
 mod stream;
-mod ticket;
 mod token;
 mod value;
 mod volume;
@@ -78,6 +77,7 @@ pub(crate) use reading::ExecArgs;
 pub(crate) use reading::ExportArgs;
 pub(crate) use reading::ReadSecretArgs;
 pub(crate) use reading::SecretCommand;
+pub(crate) use refused::NO_TICKETS;
 pub(crate) use root::RootArgs;
 pub(crate) use service::CreateServiceArgs;
 pub(crate) use service::LogsArgs;
@@ -95,8 +95,6 @@ pub(crate) use stream::AuditCommand;
 pub(crate) use stream::EventsArgs;
 pub(crate) use stream::Since;
 pub(crate) use stream::TailArgs;
-pub(crate) use ticket::CreateTicketArgs;
-pub(crate) use ticket::TicketCommand;
 pub(crate) use token::CreateTokenArgs;
 pub(crate) use token::JoinTokenArgs;
 pub(crate) use token::TokenCommand;
@@ -170,9 +168,12 @@ pub(crate) enum Command {
         after_help = "Exits with what the command exits with, and with 125 if it was not started. With a context, the node is the manager that answers.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
     )]
     Run(Box<RunArgs>),
-    /// Let a worker run one command with secrets
-    #[command(subcommand)]
-    Ticket(TicketCommand),
+    /// Say what replaced one-time tickets
+    #[command(hide = true, disable_help_flag = true, after_help = "Example:\n  coffer ticket")]
+    Ticket {
+        #[arg(value_name = "WORD", trailing_var_arg = true, allow_hyphen_values = true)]
+        typed: Vec<String>,
+    },
     /// Show what happens to secrets, configs, services, nodes and the swarm, as it happens
     Events(EventsArgs),
     /// Show who did what, and verify the audit log
@@ -563,6 +564,7 @@ pub(crate) fn command() -> clap::Command {
     let command = Cli::command().mut_subcommand("config", value::speak_of_configs);
     let command = command.mut_subcommand("service", refused::name_what_is_not_done);
     let command = command.mut_subcommand("service", service::hide_defaults_of_updates);
+    let command = command.mut_subcommand("run", refused::name_what_run_does_not);
     command.mut_subcommand("stack", refused::name_what_stacks_do_not)
 }
 

@@ -16,7 +16,6 @@ mod secrets;
 mod services;
 mod socket;
 mod streams;
-mod tickets;
 mod tokens;
 mod waiting;
 
@@ -82,8 +81,6 @@ pub(crate) use proto::v1::Warning;
 pub(crate) use reading::ReadSecret;
 pub(crate) use services::LogLines;
 pub(crate) use streams::Answers;
-pub(crate) use tickets::Heard;
-pub(crate) use tickets::TicketTask;
 
 /// Why a call brought no answer that can be used.
 #[derive(Debug, thiserror::Error)]

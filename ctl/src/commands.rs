@@ -27,7 +27,6 @@ pub(crate) mod stack;
 pub(crate) mod status;
 pub(crate) mod swarm;
 pub(crate) mod tasks;
-pub(crate) mod ticket;
 mod token;
 pub(crate) mod versioned;
 mod volume;
@@ -37,6 +36,7 @@ use crate::args::BackupCommand;
 use crate::args::Command;
 use crate::args::JoinTokenArgs;
 use crate::args::LoginCommand;
+use crate::args::NO_TICKETS;
 use crate::args::NodeCommand;
 use crate::args::SecretCommand;
 use crate::args::ServiceCommand;
@@ -72,11 +72,8 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         Command::Service(command) => Box::pin(service_command(&host()?, command)).await,
         Command::Stack(command) => Box::pin(stack::run(&host()?, command)).await,
         Command::Volume(command) => Box::pin(volume::run(&host()?, command)).await,
-        Command::Run(args) => match args.ticket_file.clone() {
-            Some(file) => Box::pin(ticket::redeem(&host()?, &file, *args)).await,
-            None => Box::pin(run::run(&host()?, *args)).await,
-        },
-        Command::Ticket(command) => Box::pin(ticket::run(&host()?, command)).await,
+        Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
+        Command::Ticket { .. } => Err(Failure::new(NO_TICKETS)),
         Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
         Command::Audit(AuditCommand::Tail { tail, changes }) => {
             out::while_read(Box::pin(audit::tail(&host()?, &tail, changes))).await
@@ -107,11 +104,10 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
 /// Whether a command changes the machine that its daemon runs on, or is answered on the socket alone.
 fn is_for_this_machine(command: &Command) -> bool {
     use SwarmCommand::{Init, Join, Leave, Unlock};
-    match command {
-        Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock) | Command::Backup(_) => true,
-        Command::Run(args) => args.ticket_file.is_some(),
-        _ => false,
-    }
+    matches!(
+        command,
+        Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock) | Command::Backup(_)
+    )
 }
 
 async fn login_command(choice: &Choice, command: LoginCommand) -> Result<(), Failure> {

@@ -124,16 +124,6 @@ pub(crate) struct Token {
     pub(crate) uses: u32,
     /// Without one, it lets in any number of nodes.
     pub(crate) uses_max: Option<u32>,
-    /// Of what lets nobody in, and a command read secrets.
-    pub(crate) ticket: Option<TicketFor>,
-}
-
-/// Whom a ticket is for, and what is read by it.
-pub(crate) struct TicketFor {
-    pub(crate) node_id: String,
-    /// Empty if the node is gone.
-    pub(crate) hostname: String,
-    pub(crate) reads: Vec<String>,
 }
 
 /// Such a token, just made.

@@ -33,7 +33,5 @@ mod rotation;
 mod serving;
 #[path = "cluster/tasks.rs"]
 mod tasks;
-#[path = "cluster/tickets.rs"]
-mod tickets;
 #[path = "cluster/workers.rs"]
 mod workers;

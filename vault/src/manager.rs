@@ -23,7 +23,6 @@ mod roots;
 mod secrets;
 mod services;
 pub mod stored_certificates;
-mod tickets;
 mod tokens;
 
 use std::io;
@@ -83,7 +82,6 @@ pub use files::Files;
 pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
 pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
 pub use secrets::{NewSecret, NextVersion, Readers};
-pub use tickets::TicketRefused;
 pub use tokens::{Reenrolled, TokenRefused, TokenWanted};
 
 /// The folder of a cluster's files inside the state directory.

@@ -15,6 +15,7 @@ const STACK_AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json 
 const DIGEST: &str = "an image is fetched as it is named: leave the flag out, or name a digest";
 const LIMIT: &str = "what can be said is --limit-cpu, --limit-memory and --limit-pids";
 const LOGS: &str = "what tasks write is kept by their node: see coffer service logs";
+pub(crate) const NO_TICKETS: &str = "tickets were removed: run 'coffer login' on that machine, then 'coffer exec --secret VARIABLE=NAME -- COMMAND'. See 'coffer access --help'";
 
 /// Names without the dashes, and what to do instead.
 type Refusals = &'static [(&'static [&'static str], &'static str)];
@@ -59,6 +60,11 @@ pub(super) fn name_what_stacks_do_not(stack: Command) -> Command {
     const OF_STACKS: Refusals =
         &[(&["with-registry-auth"], STACK_AUTH), (&["resolve-image"], DIGEST)];
     stack.mut_subcommand("deploy", |command| with_refusals(command, OF_STACKS))
+}
+
+/// The same for `coffer run`.
+pub(super) fn name_what_run_does_not(run: Command) -> Command {
+    with_refusals(run, &[(&["ticket-file"], NO_TICKETS)])
 }
 
 fn with_refusals(command: Command, refused: Refusals) -> Command {

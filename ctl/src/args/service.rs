@@ -186,9 +186,6 @@ impl EnvArgs {
 /// A command in the foreground.
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// On a worker: a file with the ticket that says what the command may read; - for standard input. See coffer ticket create
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "secrets", "configs", "constraints", "user"])]
-    pub(crate) ticket_file: Option<PathBuf>,
     /// Name of the temporary service that runs the command [default: run- and a number]
     #[arg(long)]
     pub(crate) name: Option<String>,

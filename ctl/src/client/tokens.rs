@@ -10,7 +10,6 @@ use super::filled;
 use super::nodes::role;
 use super::not_understood;
 use crate::objects::MadeToken;
-use crate::objects::TicketFor;
 use crate::objects::Token;
 
 impl Client {
@@ -64,10 +63,6 @@ fn token(wire: v1::Token) -> Result<Token, CallError> {
         ends_at: wire.ends_at,
         uses: wire.uses,
         uses_max: wire.uses_max,
-        ticket: wire.ticket.map(|ticket| {
-            let v1::TicketFor { node_id, hostname, reads } = ticket;
-            TicketFor { node_id, hostname, reads }
-        }),
         id: filled(wire.id, "the token's ID")?,
     })
 }

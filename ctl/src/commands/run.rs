@@ -146,7 +146,7 @@ async fn tell_obstacle(client: &Client, id: &str, told: &mut String) -> Result<(
 }
 
 /// What a command that is over exited with.
-pub(crate) fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
+fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
     let code = code.map(|code| u8::try_from(code).unwrap_or(u8::MAX));
     match code {
         Some(code) if state != TaskState::Rejected => Ok(code),

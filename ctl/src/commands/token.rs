@@ -78,8 +78,7 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let mut tokens = Client::connect(host).await?.tokens().await?;
     tokens.sort_by_key(|token| std::cmp::Reverse(token.created_at));
     let now_ns = clock::now_ns();
-    let tokens = tokens.into_iter().filter(|token| token.ticket.is_none());
-    let rows = tokens.map(|token| row(token, now_ns)).collect();
+    let rows = tokens.into_iter().map(|token| row(token, now_ns)).collect();
     Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
 }
 
@@ -95,7 +94,7 @@ fn row(token: Token, now_ns: i64) -> Row {
 }
 
 /// When it ends or has ended, and when it was made.
-pub(crate) fn times(token: &Token, now_ns: i64) -> [String; 2] {
+fn times(token: &Token, now_ns: i64) -> [String; 2] {
     let expires = match token.ends_at {
         None => "never".to_owned(),
         Some(end) if end <= now_ns => human::age(now_ns, end),
@@ -104,7 +103,7 @@ pub(crate) fn times(token: &Token, now_ns: i64) -> [String; 2] {
     [expires, human::age(now_ns, token.created_at)]
 }
 
-pub(crate) async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
+async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     each::print_done(references, async |reference| client.revoke_token(reference).await).await
 }
@@ -115,8 +114,8 @@ mod tests {
 
     fn token(ends_at: Option<i64>, uses_max: Option<u32>) -> Token {
         let (role, standing) = ("manager", "good");
-        let (id, created_at, uses, ticket) = ("t".into(), 0, 1, None);
-        Token { id, role, standing, created_at, ends_at, uses, uses_max, ticket }
+        let (id, created_at, uses) = ("t".into(), 0, 1);
+        Token { id, role, standing, created_at, ends_at, uses, uses_max }
     }
 
     const HOUR: i64 = 3_600_000_000_000;

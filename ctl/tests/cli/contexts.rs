@@ -99,7 +99,6 @@ fn commands_for_this_machine_are_refused_while_a_context_is_in_use() {
         "swarm leave --force",
         "swarm unlock",
         "backup save --recipient r -",
-        "run --ticket-file - -- true",
     ] {
         let run = user.types(line);
         let is_refused = run.stderr.contains("the context in use is 'prod'");

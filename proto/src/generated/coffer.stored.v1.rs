@@ -1154,7 +1154,7 @@ pub struct CreateToken {
     #[prost(message, optional, tag = "7")]
     pub ticket: ::core::option::Option<Ticket>,
 }
-/// What the command of a ticket may read.
+/// What the command of a one-time ticket may read. Only older versions write tickets.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Ticket {
     #[prost(message, repeated, tag = "1")]

@@ -46,7 +46,7 @@ pub const TEMPLATES: Level = Level(6);
 
 /// Since when secrets have their values from plugins.
 const DRIVERS: Level = Level(7);
-/// Since when workers run commands by tickets.
+/// Since when the log may hold one-time tickets. Only older versions write them.
 pub const TICKETS: Level = Level(7);
 /// Since when tasks may be containers, and managers say what machines they are.
 pub const IMAGES: Level = Level(7);

@@ -1,5 +1,5 @@
-//! Join tokens beside the two standing ones: kept as a digest, with an end, a number of uses, or both. And tickets:
-//! tokens that let one node run one command with some secrets.
+//! Join tokens beside the two standing ones: kept as a digest, with an end, a number of uses, or both. And one-time
+//! tickets: this version makes none, but applies those of old logs and of older managers as they do.
 
 use std::fmt;
 
@@ -42,7 +42,7 @@ impl Purpose {
     }
 
     /// What a command of this node may read by it. Somebody else's ticket is none.
-    pub fn granted_to(&self, asking: NodeId) -> Option<&[Grant]> {
+    pub(crate) fn granted_to(&self, asking: NodeId) -> Option<&[Grant]> {
         match self {
             Self::Ticket { node, grants } if *node == asking => Some(grants),
             Self::Ticket { .. } | Self::Join { .. } => None,

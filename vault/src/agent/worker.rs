@@ -19,7 +19,6 @@ use pki::public::KeyDigest;
 use rustls::ClientConfig;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
 use vault_core::id::NodeId;
 use vault_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
 use vault_core::manager_list::{ListedManager, Remembered};
@@ -38,11 +37,10 @@ use crate::storage::folder::{Folder, RealFolder, replace, replace_and_wipe};
 use crate::storage::node::{self, Membership};
 use crate::storage::worker::Peer;
 use crate::storage::{identity, managers, worker as known_file};
-use crate::tls::{Credentials, Tls, TlsError, dial_once};
+use crate::tls::{Credentials, Tls, TlsError};
 
 pub use crate::storage::worker::Known;
 use assigned::Assigned;
-use session::LEADER;
 pub(crate) use session::{Ended, Said, Word, keep_session};
 
 /// Between two times that the managers are asked who they are, at first and at most.
@@ -350,21 +348,6 @@ impl Worker {
         *unwritten = None;
         tracing::info!("this worker has a new certificate");
         Ok(())
-    }
-
-    /// A new connection to whoever leads, through any manager.
-    pub(crate) async fn dial_leader(&self) -> Result<Channel, String> {
-        let mut why = "none is known".to_owned();
-        let client = self.client().map_err(|error| error.to_string())?;
-        for peer in self.seen().through.into_iter().chain(self.managers()) {
-            match dial_once(Arc::clone(&client), &peer.addr, LEADER).await {
-                Ok(channel) => return Ok(channel),
-                Err(error) => {
-                    why = format!("{}: {}", peer.addr, crate::os::error_chain::chain(&error));
-                }
-            }
-        }
-        Err(why)
     }
 
     async fn issued(&self) -> Result<Credentials, WorkerError> {

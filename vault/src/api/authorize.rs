@@ -38,7 +38,7 @@ const DETAIL_LETTERS_MAX: usize = 255;
 /// For a call of an operator. Some have queues of their own, or gather an answer for a while.
 fn terms(call: Call) -> Terms {
     let least_kib = match call {
-        Call::ServicesLogs | Call::TicketsRun => logs::WAITING_KIB,
+        Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditTail | Call::AuditOpens => AUDIT_CALL_KIB,
         Call::ConfigsList | Call::SecretsRead => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,

@@ -7,8 +7,7 @@ use std::task::{Context, Poll};
 
 use proto::v1::{
     access_server, audit_server, backup_server, certificates_server, configs_server, events_server,
-    nodes_server, roots_server, secrets_server, services_server, swarm_server, tickets_server,
-    tokens_server,
+    nodes_server, roots_server, secrets_server, services_server, swarm_server, tokens_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -47,7 +46,6 @@ impl Service<Request<Body>> for Dispatch {
             nodes_server::SERVICE_NAME => answer!(nodes_server::NodesServer),
             swarm_server::SERVICE_NAME => answer!(swarm_server::SwarmServer),
             tokens_server::SERVICE_NAME => answer!(tokens_server::TokensServer),
-            tickets_server::SERVICE_NAME => answer!(tickets_server::TicketsServer),
             certificates_server::SERVICE_NAME => {
                 answer!(certificates_server::CertificatesServer)
             }

@@ -8,7 +8,6 @@ use proto::swarmkit::ca_server::CaServer;
 use proto::swarmkit::dispatcher_server::DispatcherServer;
 use proto::swarmkit::log_broker_server::LogBrokerServer;
 use proto::swarmkit::node_ca_server::NodeCaServer;
-use proto::v1::errands_server::ErrandsServer;
 use proto::v1::managers_server::ManagersServer;
 use proto::v1::raft_server::RaftServer;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -85,7 +84,6 @@ async fn serve(
                 .add_service(service!(CaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
-                .add_service(service!(ErrandsServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(NodeCaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .serve_with_incoming_shutdown(ReceiverStream::new($waiting), $stop)
         };

@@ -16,5 +16,4 @@ mod specs;
 pub(crate) mod status;
 mod subjects;
 mod swarm;
-mod tickets;
 mod tokens;

@@ -5,7 +5,6 @@ use vault_core::command::{Action, ObjectKind, Refusal};
 use vault_core::id::{NodeId, TokenId};
 use vault_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
 use vault_core::node::Role;
-use vault_core::service::SpecError;
 use vault_core::token::{NewToken, Purpose, TokenDigest};
 use zeroize::Zeroizing;
 
@@ -18,7 +17,8 @@ pub struct TokenWanted {
     pub role: Role,
     pub ttl_secs: Option<u64>,
     pub uses_max: Option<u32>,
-    pub purpose: Purpose,
+    /// The node that whoever shows it is again.
+    pub returning: Option<NodeId>,
 }
 
 /// A node that may come back.
@@ -42,12 +42,6 @@ pub enum TokenRefused {
     Return { asked_secs: u64 },
     #[error("a token of no uses lets nobody in")]
     Uses,
-    #[error(
-        "{0} needs no ticket: managers run commands without one, and Docker Engines run none. Tickets are for workers"
-    )]
-    NoWorker(String),
-    #[error(transparent)]
-    Spec(#[from] SpecError),
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -59,7 +53,7 @@ impl Manager {
         asked: RequestContext,
         wanted: TokenWanted,
     ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
-        let TokenWanted { role, ttl_secs, uses_max, purpose } = wanted;
+        let TokenWanted { role, ttl_secs, uses_max, returning } = wanted;
         if let Some(asked_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
             return Err(TokenRefused::Ttl { asked_secs });
         }
@@ -71,6 +65,7 @@ impl Manager {
         let secret = TokenSecret::new(entropy::random());
         let id = TokenId::from_entropy(entropy::random());
         let digest = TokenDigest(secret.digest(cluster.id.as_str()));
+        let purpose = Purpose::Join { returning };
         let new = NewToken { id, role, digest, ttl_secs, uses_max, purpose };
         self.act_for(asked, Action::CreateToken(new)).await?;
         let root = RootDigest::of(&cluster.root_certificate);
@@ -97,8 +92,7 @@ impl Manager {
             Role::Manager => None,
             Role::Worker => {
                 let (role, ttl_secs, uses_max) = (node.role, Some(ttl_secs), Some(1));
-                let purpose = Purpose::Join { returning: Some(node.id) };
-                let wanted = TokenWanted { role, ttl_secs, uses_max, purpose };
+                let wanted = TokenWanted { role, ttl_secs, uses_max, returning: Some(node.id) };
                 Some(self.create_token(RequestContext::default(), wanted).await?.1)
             }
         };

@@ -41,8 +41,6 @@ pub enum Call {
     TokensCreate,
     TokensList,
     TokensRevoke,
-    TicketsCreate,
-    TicketsRun,
     CertificatesLog,
     CertificatesVerifyLog,
     CertificatesCrl,
@@ -114,8 +112,6 @@ pub enum Call {
     DispatcherAssignments,
     LogsListen,
     LogsPublish,
-    TicketsRedeem,
-    TicketsFinish,
 }
 
 /// Who calls.
@@ -206,9 +202,7 @@ pub const CALLS: &[(Call, u16, &str, Who)] = &[
     (Call::SecretsRead, 29, "/coffer.v1.Secrets/Read", Who::Right(Read, Secret)),
     (Call::TokensCreate, 30, "/coffer.v1.Tokens/Create", Who::Right(Write, Node)),
     (Call::TokensList, 31, "/coffer.v1.Tokens/List", Who::Right(See, Cluster)),
-    (Call::TokensRevoke, 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Service)),
-    (Call::TicketsCreate, 50, "/coffer.v1.Tickets/CreateTicket", Who::Right(Write, Service)),
-    (Call::TicketsRun, 51, "/coffer.v1.Tickets/Run", Who::Socket),
+    (Call::TokensRevoke, 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Node)),
     (Call::CertificatesLog, 33, "/coffer.v1.Certificates/Log", Who::Right(See, Cluster)),
     (
         Call::CertificatesVerifyLog,
@@ -295,11 +289,23 @@ pub const CALLS: &[(Call, u16, &str, Who)] = &[
     (Call::DispatcherAssignments, 233, "/docker.swarmkit.v1.Dispatcher/Assignments", Who::Nodes),
     (Call::LogsListen, 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", Who::Nodes),
     (Call::LogsPublish, 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", Who::Nodes),
-    (Call::TicketsRedeem, 250, "/coffer.v1.Errands/Redeem", Who::Nodes),
-    (Call::TicketsFinish, 251, "/coffer.v1.Errands/Finish", Who::Nodes),
+];
+
+/// Calls of older versions, which nobody answers any more. Their numbers stand in old audit records.
+const RETIRED: &[(u16, &str)] = &[
+    (50, "/coffer.v1.Tickets/CreateTicket"),
+    (51, "/coffer.v1.Tickets/Run"),
+    (250, "/coffer.v1.Errands/Redeem"),
+    (251, "/coffer.v1.Errands/Finish"),
 ];
 
 impl Call {
+    /// The path of the call with this number in the audit, also if only older versions had it.
+    pub fn path_of_number(number: u16) -> Option<&'static str> {
+        let retired = || RETIRED.iter().find(|(known, _)| *known == number).map(|(_, path)| *path);
+        Self::from_number(number).map(Self::path).or_else(retired)
+    }
+
     /// The call with this path on the wire.
     pub fn from_path(path: &str) -> Option<Self> {
         CALLS.iter().find(|(_, _, known, _)| *known == path).map(|(call, ..)| *call)
@@ -369,6 +375,14 @@ mod tests {
             assert_eq!(Call::from_number(*number), Some(*call));
             assert_eq!(Call::from_path(path), Some(*call));
             assert_eq!((call.number(), call.path()), (*number, *path));
+        }
+    }
+
+    #[test]
+    fn a_retired_call_keeps_its_number_and_its_name_and_is_not_answered() {
+        for (number, path) in RETIRED {
+            assert_eq!((Call::from_number(*number), Call::from_path(path)), (None, None));
+            assert_eq!(Call::path_of_number(*number), Some(*path));
         }
     }
 

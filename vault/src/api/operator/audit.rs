@@ -187,7 +187,7 @@ fn node(issued: &Issued) -> Option<String> {
 
 fn message(record: &Record) -> v1::AuditRecord {
     let client = record.actor.client.as_deref();
-    let call = Call::from_number(record.actor.call);
+    let call = Call::path_of_number(record.actor.call);
     let objects = record.touched.iter().map(ToString::to_string);
     // Where nobody called, the nodes that got certificates say what it is about.
     let issued = record.issued.iter().filter(|_| call.is_none()).filter_map(|one| node(one));
@@ -205,7 +205,7 @@ fn message(record: &Record) -> v1::AuditRecord {
         at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
         uid: record.actor.uid,
         pid: record.actor.pid,
-        call: call.map_or("", Call::path).to_owned(),
+        call: call.unwrap_or_default().to_owned(),
         objects: objects.chain(issued).collect(),
         outcome: record.outcome,
         request_id: record.request.as_ref().map_or_else(String::new, hex),

@@ -25,7 +25,7 @@ use crate::os::clock;
 use crate::runner::output::Stream as TaskStream;
 
 /// Lines that wait for a slow reader in each of two queues; the rings keep the rest.
-pub(in crate::api) const LINES_WAITING_MAX: usize = 32;
+const LINES_WAITING_MAX: usize = 32;
 /// What that takes at most.
 pub(in crate::api) const WAITING_KIB: usize = 2 * LINES_WAITING_MAX * LINE_KIB_MAX;
 /// How long one worker may take to say what there is.

@@ -3,11 +3,9 @@
 use proto::v1;
 use proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Rights, Verb};
 use vault_core::node::Role;
-use vault_core::state::State;
 use vault_core::time::Timestamp;
-use vault_core::token::{Purpose, Standing, Token};
+use vault_core::token::{Standing, Token};
 
 use crate::api::{convert, errors};
 use crate::manager::{TokenRefused, TokenWanted};
@@ -27,18 +25,13 @@ impl Tokens for Daemon {
             v1::NodeRole::Manager => Role::Manager,
         };
         let (ttl_secs, uses_max) = (wire.ttl_secs, wire.uses);
-        let purpose = Purpose::Join { returning: None };
-        let wanted = TokenWanted { role, ttl_secs, uses_max, purpose };
+        let wanted = TokenWanted { role, ttl_secs, uses_max, returning: None };
         let manager = self.manager()?;
         let created = manager.create_token(asked, wanted).await;
         let (id, token) = created.map_err(|error| of_token(&error))?;
         let (_, own) = self.cluster().await?;
         let view = manager.consensus().view();
-        let listed = view
-            .state
-            .tokens()
-            .get(id)
-            .map(|token| listed(&view.state, &Rights::root(), token, view.state.clock()));
+        let listed = view.state.tokens().get(id).map(|token| listed(token, view.state.clock()));
         let answer = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
@@ -52,11 +45,11 @@ impl Tokens for Daemon {
         &self,
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        let (manager, view, rights) = self.view_for(&request).await?;
+        let (manager, view, _) = self.view_for(&request).await?;
         // Nothing may have been written since one of them ended.
         let now = view.state.clock().max(manager.now());
-        let tokens = view.state.tokens().iter();
-        let tokens = tokens.map(|token| listed(&view.state, &rights, token, now)).collect();
+        let tokens = view.state.tokens().iter().filter(|token| token.admits().is_some());
+        let tokens = tokens.map(|token| listed(token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))
     }
 
@@ -71,12 +64,7 @@ impl Tokens for Daemon {
     }
 }
 
-pub(in crate::api) fn listed(
-    state: &State,
-    rights: &Rights,
-    token: &Token,
-    now: Timestamp,
-) -> v1::Token {
+fn listed(token: &Token, now: Timestamp) -> v1::Token {
     let nanos = |at: Timestamp| i64::try_from(at.nanos()).unwrap_or(i64::MAX);
     let role = match token.role {
         Role::Worker => v1::NodeRole::Worker,
@@ -96,28 +84,14 @@ pub(in crate::api) fn listed(
         ends_at: token.ends_at.map(nanos),
         uses: token.uses,
         uses_max: token.uses_max,
-        ticket: match &token.purpose {
-            Purpose::Join { .. } => None,
-            Purpose::Ticket { node, grants } => Some(v1::TicketFor {
-                node_id: node.to_string(),
-                hostname: state.node(*node).map_or_else(String::new, |node| node.hostname.clone()),
-                reads: grants
-                    .iter()
-                    .filter(|one| rights.may(Verb::See, one.class, one.name.as_str()))
-                    .map(|grant| grant.name.to_string())
-                    .collect(),
-            }),
-        },
     }
 }
 
 pub(in crate::api) fn of_token(error: &TokenRefused) -> Status {
     match error {
-        TokenRefused::Ttl { .. }
-        | TokenRefused::Return { .. }
-        | TokenRefused::Uses
-        | TokenRefused::Spec(_)
-        | TokenRefused::NoWorker(_) => Status::invalid_argument(error.to_string()),
+        TokenRefused::Ttl { .. } | TokenRefused::Return { .. } | TokenRefused::Uses => {
+            Status::invalid_argument(error.to_string())
+        }
         TokenRefused::Call(error) => errors::of_manager_call(error),
     }
 }
