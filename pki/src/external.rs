@@ -3,8 +3,6 @@
 //!
 //! The CA takes the key out of the request, and the names from beside it. It is trusted to sign, not to be right.
 
-mod url;
-
 use rcgen::IsCa;
 use serde_json::{Value, json};
 use x509_parser::extensions::GeneralName;
@@ -17,8 +15,6 @@ use crate::pem::{self, PemError};
 use crate::profile::Role;
 use crate::public::PublicKey;
 use crate::renewal;
-
-pub use url::{CaUrl, URL_BYTES_MAX, UrlError};
 
 /// The largest answer that is read. Swarm's number.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1_024;

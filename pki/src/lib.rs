@@ -35,6 +35,7 @@ pub mod root;
 pub mod rotation;
 pub mod ssh;
 pub mod token;
+pub mod url;
 pub mod validity;
 
 #[cfg(test)]

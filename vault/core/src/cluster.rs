@@ -1,7 +1,7 @@
 //! The cluster itself: its identity, its root certificate, its join tokens' secrets and its unlock key, sealed.
 
-use pki::external::CaUrl;
 use pki::rotation::Generation;
+use pki::url::HttpsUrl;
 
 use crate::backups::Backups;
 use crate::feature::Level;
@@ -56,7 +56,7 @@ pub struct Signer<'a> {
     /// `None` where an external CA alone has it.
     pub key: Option<&'a Sealed>,
     /// Who is asked to sign; nobody where the managers do it.
-    pub external: &'a [CaUrl],
+    pub external: &'a [HttpsUrl],
 }
 
 impl Cluster {

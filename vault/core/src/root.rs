@@ -2,8 +2,8 @@
 //!
 //! The rules of a rotation are `pki::rotation`'s; here stands what the managers remember of it.
 
-use pki::external::CaUrl;
 use pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use pki::url::HttpsUrl;
 
 use crate::id::NodeId;
 use crate::node::KeyPin;
@@ -37,7 +37,7 @@ pub struct Roots {
     /// since 1970.
     pub woke_secs: u64,
     /// Who signs by the root in use; nobody where the managers do it.
-    pub external: Vec<CaUrl>,
+    pub external: Vec<HttpsUrl>,
 }
 
 impl Default for Roots {
@@ -72,7 +72,7 @@ pub struct Change {
     /// The root in use, signed by it: for taking the rotation back. May be empty, as above.
     pub back_link: String,
     /// Who signs by it; nobody where the managers do it.
-    pub external: Vec<CaUrl>,
+    pub external: Vec<HttpsUrl>,
 }
 
 /// A rotation that is to begin.
@@ -90,7 +90,7 @@ pub struct Begin {
     pub back_link: String,
     /// How long certificates live from now on, if that changes.
     pub lifetime_secs: Option<u64>,
-    pub external: Vec<CaUrl>,
+    pub external: Vec<HttpsUrl>,
 }
 
 /// A step of a rotation. Each names the rotation that it is meant for, and does nothing to another one.
@@ -106,7 +106,7 @@ pub enum Step {
     /// In that phase. With the tokens of workers and managers if the root is another one from now on.
     Finish(u64, Phase, Option<Box<[Sealed; 2]>>),
     /// From now on these sign by the root in use, or the managers again.
-    SignBy(Vec<CaUrl>),
+    SignBy(Vec<HttpsUrl>),
 }
 
 /// What a node is to do now.

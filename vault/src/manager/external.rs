@@ -14,8 +14,9 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
-use pki::external::{self, ANSWER_BYTES_MAX, AnswerError, CaUrl, Wanted};
+use pki::external::{self, ANSWER_BYTES_MAX, AnswerError, Wanted};
 use pki::public::PublicKey;
+use pki::url::HttpsUrl;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::lookup_host;
@@ -30,7 +31,7 @@ use crate::tls::{Tls, TlsError, to_authority};
 
 /// Nobody of an external CA signed. Each address that was asked, with what came of it.
 #[derive(Debug)]
-pub struct ExternalError(Vec<(CaUrl, TryError)>);
+pub struct ExternalError(Vec<(HttpsUrl, TryError)>);
 
 /// Why one address gave no certificate.
 #[derive(Debug, thiserror::Error)]
@@ -123,7 +124,7 @@ async fn ask(
 }
 
 /// One question, on a connection of its own.
-async fn post(url: &CaUrl, tls: Arc<ClientConfig>, body: String) -> Result<Vec<u8>, TryError> {
+async fn post(url: &HttpsUrl, tls: Arc<ClientConfig>, body: String) -> Result<Vec<u8>, TryError> {
     let stream = dial(url).await.map_err(TryError::Reach)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
     let shaking = TlsConnector::from(tls).connect(name.map_err(TryError::Tls)?, stream);
@@ -144,7 +145,7 @@ async fn post(url: &CaUrl, tls: Arc<ClientConfig>, body: String) -> Result<Vec<u
 }
 
 /// Tries all that the name stands for.
-async fn dial(url: &CaUrl) -> io::Result<Wire> {
+async fn dial(url: &HttpsUrl) -> io::Result<Wire> {
     let mut dialled = Err(io::ErrorKind::NotFound.into());
     for addr in lookup_host((url.host(), url.port())).await? {
         dialled = Wire::connect(addr).await;

@@ -1,13 +1,14 @@
 //! A rotation of the root, as operators ask for it, and its last step.
 
 use pki::cross::{CrossError, CrossPlan, cross_sign};
-use pki::external::{CaUrl, UrlError, Wanted, ask_cross};
+use pki::external::{Wanted, ask_cross};
 use pki::import::{Import, ImportError, import};
 use pki::key::{KeyDocument, KeyError, SigningKey};
 use pki::leaf::{LIFETIME_MIN_SECS, Role};
 use pki::root::{RootPlan, issue_printable_root, issue_root};
 use pki::rotation::{Finish, Generation, Manner, Options, Phase};
 use pki::token::TokenSecret;
+use pki::url::{HttpsUrl, UrlError};
 use vault_core::cluster::{Cluster, Signer};
 use vault_core::command::{Action, Refusal};
 use vault_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
@@ -28,7 +29,7 @@ pub struct RootWanted {
     /// Otherwise one is made.
     pub brought: Option<Brought>,
     /// Who signs by the root that is brought; nobody if the managers do.
-    pub external: Vec<CaUrl>,
+    pub external: Vec<HttpsUrl>,
     /// How long certificates live from now on, if that changes.
     pub lifetime_secs: Option<u64>,
     /// Nodes that are down are waited for, too.
@@ -80,11 +81,11 @@ impl Brought {
 }
 
 /// Where external CAs are asked, in this order.
-pub fn parse_external_cas(urls: &[String]) -> Result<Vec<CaUrl>, BroughtError> {
+pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, BroughtError> {
     if urls.len() > EXTERNAL_MAX {
         return Err(BroughtError::TooManyCas(urls.len()));
     }
-    Ok(urls.iter().map(|url| CaUrl::parse(url)).collect::<Result<_, _>>()?)
+    Ok(urls.iter().map(|url| HttpsUrl::parse(url)).collect::<Result<_, _>>()?)
 }
 
 /// Why no rotation begins, or ends.
@@ -230,7 +231,7 @@ impl Manager {
     pub async fn sign_by(
         &self,
         context: RequestContext,
-        external: Vec<CaUrl>,
+        external: Vec<HttpsUrl>,
     ) -> Result<Changed, RootError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
@@ -241,7 +242,11 @@ impl Manager {
     }
 
     /// Has an external CA sign a certificate whose key is thrown away, before anything depends on it.
-    async fn try_external(&self, certificate: &str, external: &[CaUrl]) -> Result<(), RootError> {
+    async fn try_external(
+        &self,
+        certificate: &str,
+        external: &[HttpsUrl],
+    ) -> Result<(), RootError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let signer = Signer { certificate, key: None, external, ..cluster.signer() };

@@ -131,8 +131,8 @@ pub fn needed_to_apply(action: &Action) -> Level {
 
 #[cfg(test)]
 mod tests {
-    use pki::external::CaUrl;
     use pki::rotation::{Generation, Manner, Options};
+    use pki::url::HttpsUrl;
 
     use super::*;
     use crate::command::NewTask;
@@ -149,7 +149,7 @@ mod tests {
     use crate::token::{NewToken, TokenDigest};
     use crate::versioned::Class;
 
-    fn rotation(has_key: bool, external: &[CaUrl]) -> Action {
+    fn rotation(has_key: bool, external: &[HttpsUrl]) -> Action {
         let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
         Action::Root(Step::Begin(Box::new(Begin {
             id: 1,
@@ -179,7 +179,7 @@ mod tests {
             let said = Described { hostname, engine_version, level, machine };
             Action::DescribeNode(NodeId::from_entropy([3; 17]), Box::new(said))
         };
-        let outside = [CaUrl::parse("https://ca.internal/sign").unwrap()];
+        let outside = [HttpsUrl::parse("https://ca.internal/sign").unwrap()];
         let Action::Create(class, mut objects) = create_secret(1, "a") else { unreachable!() };
         objects[0].is_template = true;
         for (action, expected) in [

@@ -1,8 +1,8 @@
 //! `Roots`: the cluster's root, and its rotation.
 
-use pki::external::CaUrl;
 use pki::rotation::{Manner, Outlook, Phase};
 use pki::token::RootDigest;
+use pki::url::HttpsUrl;
 use proto::v1;
 use proto::v1::roots_server::Roots;
 use tonic::{Request, Response, Status};
@@ -74,7 +74,7 @@ impl Roots for Daemon {
             backup_at: i64::try_from(backup).unwrap_or(i64::MAX),
             index: state.index(),
             bundle: cluster.bundle(),
-            external: cluster.signer().external.iter().map(CaUrl::to_string).collect(),
+            external: cluster.signer().external.iter().map(HttpsUrl::to_string).collect(),
         }))
     }
 

@@ -1,7 +1,7 @@
 //! The root and its rotation, stored.
 
-use pki::external::CaUrl;
 use pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use pki::url::HttpsUrl;
 use proto::stored;
 use proto::stored::root_step::Step as Stored;
 use vault_core::command::Refusal;
@@ -54,19 +54,19 @@ pub(super) fn generation_to(Generation(generation): Generation) -> u32 {
     if generation == 1 { 0 } else { generation }
 }
 
-fn external_to(external: &[CaUrl]) -> Vec<String> {
+fn external_to(external: &[HttpsUrl]) -> Vec<String> {
     external.iter().map(|url| url.as_str().to_owned()).collect()
 }
 
-fn external_from(external: &[String]) -> Result<Vec<CaUrl>, CodecError> {
-    let urls = external.iter().map(|url| CaUrl::parse(url));
+fn external_from(external: &[String]) -> Result<Vec<HttpsUrl>, CodecError> {
+    let urls = external.iter().map(|url| HttpsUrl::parse(url));
     urls.collect::<Result<_, _>>().map_err(|_| CodecError::Range { field: "url" })
 }
 
 /// The key of a root. Only an external CA can stand in for it.
 pub(super) fn key_from(
     key: Option<stored::Sealed>,
-    external: &[CaUrl],
+    external: &[HttpsUrl],
 ) -> Result<Option<Sealed>, CodecError> {
     if key.is_none() && !external.is_empty() {
         return Ok(None);

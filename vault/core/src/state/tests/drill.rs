@@ -1,7 +1,7 @@
 //! The root changes while nodes come, go and change their roles; and who signs by it.
 
-use pki::external::CaUrl;
 use pki::rotation::{Generation, Manner, Options, Phase, Step as Next};
+use pki::url::HttpsUrl;
 
 use super::nodes::{admit_by, change, managers, node_id};
 use super::*;
@@ -18,8 +18,8 @@ struct Drill {
     index: u64,
 }
 
-fn external() -> Vec<CaUrl> {
-    vec![CaUrl::parse("https://ca.internal/sign").unwrap()]
+fn external() -> Vec<HttpsUrl> {
+    vec![HttpsUrl::parse("https://ca.internal/sign").unwrap()]
 }
 
 impl Drill {

@@ -1,7 +1,7 @@
 //! The root's rotation: its commands, and what stands of it in clusters and nodes.
 
-use pki::external::CaUrl;
 use pki::rotation::{Ack, Manner, Options, Phase, Rotation};
+use pki::url::HttpsUrl;
 use vault_core::root::{Begin, Change, RootRefusal, Step};
 
 use super::*;
@@ -24,8 +24,8 @@ fn begin() -> Begin {
     }
 }
 
-fn external() -> Vec<CaUrl> {
-    vec![CaUrl::parse("https://ca.internal:8888/api/v1/cfssl/sign").unwrap()]
+fn external() -> Vec<HttpsUrl> {
+    vec![HttpsUrl::parse("https://ca.internal:8888/api/v1/cfssl/sign").unwrap()]
 }
 
 pub(super) fn actions() -> Vec<(&'static str, Action)> {

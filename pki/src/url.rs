@@ -1,4 +1,4 @@
-//! Where an external CA is asked: the one form of address that is taken.
+//! Where an external CA or an issuer of JWTs is asked: the one form of address that is taken.
 
 use std::fmt;
 
@@ -10,23 +10,21 @@ const PORT_DEFAULT: u16 = 443;
 /// An address that nobody is asked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    #[error("an external CA is asked over TLS alone: expected https://HOST[:PORT]/PATH")]
+    #[error("the URL must use TLS: expected https://HOST[:PORT]/PATH")]
     Scheme,
-    #[error("the URL of an external CA has {bytes} bytes, at most {URL_BYTES_MAX} are taken")]
+    #[error("the URL has {bytes} bytes, at most {URL_BYTES_MAX} are taken")]
     TooLong { bytes: usize },
-    #[error(
-        "the URL of an external CA has no host name or address: expected https://HOST[:PORT]/PATH"
-    )]
+    #[error("the URL has no host name or address: expected https://HOST[:PORT]/PATH")]
     Host,
-    #[error("the URL of an external CA has no port from 1 to 65535 behind the colon")]
+    #[error("the URL has no port from 1 to 65535 behind the colon")]
     Port,
-    #[error("the URL of an external CA has a character that does not belong there")]
+    #[error("the URL has a character that does not belong there")]
     Character,
 }
 
-/// The address of an external CA: HTTPS, without a user or a fragment.
+/// An address of HTTPS, without a user or a fragment.
 #[derive(Clone, PartialEq, Eq)]
-pub struct CaUrl {
+pub struct HttpsUrl {
     text: String,
     authority: String,
     host: String,
@@ -34,7 +32,7 @@ pub struct CaUrl {
     target: String,
 }
 
-impl CaUrl {
+impl HttpsUrl {
     /// Takes `https://HOST[:PORT][/PATH][?QUERY]`.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         if text.len() > URL_BYTES_MAX {
@@ -82,13 +80,13 @@ impl CaUrl {
     }
 }
 
-impl fmt::Debug for CaUrl {
+impl fmt::Debug for HttpsUrl {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(&self.text, to)
     }
 }
 
-impl fmt::Display for CaUrl {
+impl fmt::Display for HttpsUrl {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         to.write_str(&self.text)
     }
@@ -127,14 +125,14 @@ mod tests {
             ("https://[::1]:65535/a//b", "::1", 65535, "/a//b"),
             ("https://[::1]", "::1", 443, "/"),
         ] {
-            let url = CaUrl::parse(text).unwrap();
+            let url = HttpsUrl::parse(text).unwrap();
             assert_eq!((url.host(), url.port(), url.target()), (host, port, target));
             assert_eq!(url.to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_no_address_of_a_ca_is_refused() {
+    fn what_is_no_address_is_refused() {
         let long = format!("https://a/{}", "a".repeat(URL_BYTES_MAX));
         for (text, expected) in [
             ("", UrlError::Scheme),
@@ -153,7 +151,7 @@ mod tests {
             ("https://ca/#a", UrlError::Character),
             (&long, UrlError::TooLong { bytes: long.len() }),
         ] {
-            assert_eq!(CaUrl::parse(text), Err(expected), "{text:?}");
+            assert_eq!(HttpsUrl::parse(text), Err(expected), "{text:?}");
         }
     }
 }
