@@ -12,6 +12,7 @@
     )
 )]
 
+pub mod access_token;
 mod authority;
 pub mod base36;
 mod certificate;
@@ -23,6 +24,7 @@ pub mod external;
 pub mod identity;
 pub mod import;
 pub mod issued;
+pub mod jwt;
 pub mod key;
 pub mod leaf;
 pub mod login;

@@ -126,6 +126,21 @@ pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
+/// Base64 for URLs, without padding (RFC 7515).
+pub fn encode_url(bytes: &[u8]) -> String {
+    let digits: String = bytes.chunks(3).flat_map(encode).filter(|digit| *digit != '=').collect();
+    digits.replace('+', "-").replace('/', "_")
+}
+
+/// The same back: each text has one spelling.
+pub(crate) fn decode_url(digits: &str) -> Option<Vec<u8>> {
+    if digits.contains(['+', '/', '=']) {
+        return None;
+    }
+    let padding = "=".repeat(digits.len().wrapping_neg() % 4);
+    decode(&[digits.replace('-', "+").replace('_', "/"), padding].concat())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,0 +1,49 @@
+//! JSON that has one meaning: parsers disagree on an object that repeats a key, so none is taken.
+
+use serde_json::{Map, Value};
+
+/// An object in which no object repeats a key.
+pub(super) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
+    let value: Value = serde_json::from_slice(bytes).ok()?;
+    let is_whole = members_written(bytes) == members_read(&value);
+    if let (Value::Object(object), true) = (value, is_whole) { Some(object) } else { None }
+}
+
+/// In valid JSON each member has one colon outside of strings, and nothing else has.
+fn members_written(json: &[u8]) -> usize {
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    let colons = json.iter().filter(|byte| {
+        is_in_string ^= **byte == b'"' && !is_escaped;
+        is_escaped = **byte == b'\\' && !is_escaped;
+        **byte == b':' && !is_in_string
+    });
+    colons.count()
+}
+
+/// The parser bounds the depth.
+fn members_read(value: &Value) -> usize {
+    match value {
+        Value::Object(all) => all.values().map(members_read).fold(all.len(), usize::saturating_add),
+        Value::Array(all) => all.iter().map(members_read).sum(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_is_repeated_is_found_however_it_is_spelled() {
+        for (text, is_taken) in [
+            (r#"{"a":"b:\":\\","c":[{"a":1},{"a":{}}]}"#, true),
+            (r#"{"a":1,"a":1}"#, false),
+            (r#"{"a":1,"\u0061":2}"#, false),
+            (r#"{"b":[{"a":"\\","a":2}]}"#, false),
+            ("[]", false),
+            ("{} {}", false),
+        ] {
+            assert_eq!(object(text.as_bytes()).is_some(), is_taken, "{text}");
+        }
+    }
+}

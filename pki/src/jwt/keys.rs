@@ -1,0 +1,142 @@
+//! An issuer's public keys (JWKS, RFC 7517).
+
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+};
+use serde_json::{Value, json};
+
+use super::{JwtError, json};
+use crate::pem::{decode_url, encode_url};
+
+/// Issuers have two or three.
+pub const KEYS_MAX: usize = 100;
+const KEY_ID_BYTES_MAX: usize = 255;
+/// 2,048 to 8,192 bits.
+const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Algorithm {
+    Rs256,
+    Es256,
+}
+
+impl Algorithm {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        match text {
+            "RS256" => Some(Self::Rs256),
+            "ES256" => Some(Self::Es256),
+            _ => None,
+        }
+    }
+}
+
+/// The keys of an issuer that can verify a JWT: one at least.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeySet(Vec<(Option<String>, Key)>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Key {
+    Rsa { n: Vec<u8>, e: Vec<u8> },
+    P256 { x: [u8; 32], y: [u8; 32] },
+}
+
+/// Keys that cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeySetError {
+    #[error("expected the keys as a JWKS: JSON that begins with {{\"keys\":[")]
+    Malformed,
+    #[error("there are more than {KEYS_MAX} keys")]
+    TooMany,
+    #[error("there is a private key among the keys: give the public ones alone")]
+    Private,
+    #[error("none of the keys is for RS256 (2048 bits or more) or ES256")]
+    Empty,
+}
+
+impl KeySet {
+    /// Takes a JWKS. Keys for other uses and algorithms are passed over.
+    pub fn parse(bytes: &[u8]) -> Result<Self, KeySetError> {
+        let document = json::object(bytes).ok_or(KeySetError::Malformed)?;
+        let all = document.get("keys").and_then(Value::as_array).ok_or(KeySetError::Malformed)?;
+        if all.len() > KEYS_MAX {
+            return Err(KeySetError::TooMany);
+        }
+        if all.iter().any(|key| key.get("d").is_some()) {
+            return Err(KeySetError::Private);
+        }
+        let usable: Vec<_> = all.iter().filter_map(key_from).collect();
+        if usable.is_empty() { Err(KeySetError::Empty) } else { Ok(Self(usable)) }
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// As a JWKS with nothing but what is used.
+    pub fn to_json(&self) -> String {
+        let keys = self.0.iter().map(|(id, key)| match key {
+            Key::Rsa { n, e } => {
+                json!({"kid": id, "kty": "RSA", "n": encode_url(n), "e": encode_url(e)})
+            }
+            Key::P256 { x, y } => {
+                json!({"kid": id, "kty": "EC", "crv": "P-256", "x": encode_url(x), "y": encode_url(y)})
+            }
+        });
+        json!({"keys": keys.collect::<Vec<_>>()}).to_string()
+    }
+
+    /// A token without a key's ID means the only key.
+    pub(super) fn verify(
+        &self,
+        id: Option<&str>,
+        algorithm: Algorithm,
+        (signed, signature): (&[u8], &[u8]),
+    ) -> Result<(), JwtError> {
+        let is_named = |own: Option<&str>| if id.is_some() { own == id } else { self.count() == 1 };
+        let mut named = self.0.iter().filter(|(own, _)| is_named(own.as_deref()));
+        let found = named.find(|(_, key)| key.algorithm() == algorithm);
+        let verified = match &found.ok_or(JwtError::UnknownKey)?.1 {
+            Key::Rsa { n, e } => RsaPublicKeyComponents { n, e }.verify(
+                &RSA_PKCS1_2048_8192_SHA256,
+                signed,
+                signature,
+            ),
+            Key::P256 { x, y } => {
+                let point = [&[4], &x[..], y].concat();
+                UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, signature)
+            }
+        };
+        verified.map_err(|_| JwtError::Signature)
+    }
+}
+
+impl Key {
+    fn algorithm(&self) -> Algorithm {
+        match self {
+            Self::Rsa { .. } => Algorithm::Rs256,
+            Self::P256 { .. } => Algorithm::Es256,
+        }
+    }
+}
+
+fn key_from(jwk: &Value) -> Option<(Option<String>, Key)> {
+    let text = |name| jwk.get(name).and_then(Value::as_str);
+    // Some issuers pad, and write a zero before a number.
+    let bytes = |name| decode_url(text(name)?.trim_end_matches('='));
+    let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
+    let key = match (text("kty")?, text("crv")) {
+        ("RSA", _) => {
+            let (n, e): (Vec<u8>, Vec<u8>) = (number("n")?, number("e")?);
+            (MODULUS_BYTES.contains(&n.len()) && e.len() <= 8).then_some(Key::Rsa { n, e })?
+        }
+        ("EC", Some("P-256")) => {
+            Key::P256 { x: bytes("x")?.try_into().ok()?, y: bytes("y")?.try_into().ok()? }
+        }
+        _ => return None,
+    };
+    let is_usable = text("use").is_none_or(|said| said == "sig")
+        && text("alg").is_none_or(|said| Algorithm::parse(said) == Some(key.algorithm()))
+        && text("kid").is_none_or(|id| id.len() <= KEY_ID_BYTES_MAX);
+    is_usable.then(|| (text("kid").map(str::to_owned), key))
+}

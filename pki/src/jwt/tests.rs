@@ -1,0 +1,1 @@
+//! Each check of a JWT, with a token that fails it alone.
