@@ -593,10 +593,12 @@ pub struct Identity {
     pub until: u64,
     #[prost(bool, tag = "8")]
     pub is_suspended: bool,
+    #[prost(message, repeated, tag = "40")]
+    pub tokens: ::prost::alloc::vec::Vec<AccessToken>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Login {
-    #[prost(oneof = "login::Way", tags = "1, 2")]
+    #[prost(oneof = "login::Way", tags = "1, 2, 40")]
     pub way: ::core::option::Option<login::Way>,
 }
 /// Nested message and enum types in `Login`.
@@ -608,6 +610,9 @@ pub mod login {
         SshKey(::prost::alloc::vec::Vec<u8>),
         #[prost(message, tag = "2")]
         User(super::LocalUser),
+        /// `jwt ISSUER CLAIM=VALUE ...`
+        #[prost(string, tag = "40")]
+        Jwt(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -627,6 +632,97 @@ pub struct Session {
     pub by: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "3")]
     pub until: u64,
+    /// In place of `by`: the place of a login by JWT among those of its identity, or of a token among its tokens, from 0.
+    #[prost(uint32, optional, tag = "40")]
+    pub jwt: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "41")]
+    pub token: ::core::option::Option<u32>,
+    #[prost(string, repeated, tag = "42")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// It comes behind its identity.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProgramSession {
+    #[prost(string, tag = "1")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<Session>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessToken {
+    #[prost(bytes = "vec", tag = "1")]
+    pub digest: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub until: u64,
+    /// As `10.0.0.0/8`.
+    #[prost(string, repeated, tag = "3")]
+    pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "4")]
+    pub used_at: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Issuer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The word that people type.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    /// A JWKS.
+    #[prost(string, optional, tag = "4")]
+    pub keys: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "5")]
+    pub ca: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub is_private: bool,
+    #[prost(message, optional, tag = "7")]
+    pub client: ::core::option::Option<OidcClient>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcClient {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub scopes: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub groups_claim: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveIssuer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JwtLogIn {
+    #[prost(bytes = "vec", tag = "1")]
+    pub session: ::prost::alloc::vec::Vec<u8>,
+    /// As `Login.jwt`.
+    #[prost(string, tag = "2")]
+    pub login: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub code: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// Both or none: the identity that is created.
+    #[prost(string, tag = "5")]
+    pub new_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub new_id: ::prost::alloc::string::String,
+    /// Its `iss`, `jti` and `sub`, for the audit.
+    #[prost(string, tag = "7")]
+    pub note: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenLogIn {
+    #[prost(bytes = "vec", tag = "1")]
+    pub session: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub token: ::prost::alloc::vec::Vec<u8>,
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Invitation {
@@ -637,7 +733,7 @@ pub struct Invitation {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessStep {
-    #[prost(oneof = "access_step::Step", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "access_step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13")]
     pub step: ::core::option::Option<access_step::Step>,
 }
 /// Nested message and enum types in `AccessStep`.
@@ -658,6 +754,14 @@ pub mod access_step {
         Login(super::LogIn),
         #[prost(bytes, tag = "7")]
         Logout(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "10")]
+        SetIssuer(super::Issuer),
+        #[prost(message, tag = "11")]
+        RemoveIssuer(super::RemoveIssuer),
+        #[prost(message, tag = "12")]
+        JwtLogin(super::JwtLogIn),
+        #[prost(message, tag = "13")]
+        TokenLogin(super::TokenLogIn),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -679,6 +783,10 @@ pub struct IdentityChange {
     pub add_login: ::core::option::Option<Login>,
     #[prost(message, optional, tag = "8")]
     pub remove_login: ::core::option::Option<Login>,
+    #[prost(message, optional, tag = "40")]
+    pub add_token: ::core::option::Option<AccessToken>,
+    #[prost(bytes = "vec", optional, tag = "41")]
+    pub remove_token: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupChange {
@@ -1583,7 +1691,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -1626,6 +1734,10 @@ pub mod snapshot_record {
         Identity(super::Identity),
         #[prost(message, tag = "17")]
         Binding(super::Binding),
+        #[prost(message, tag = "40")]
+        Issuer(super::Issuer),
+        #[prost(message, tag = "41")]
+        ProgramSession(super::ProgramSession),
     }
 }
 /// A certificate that was issued.

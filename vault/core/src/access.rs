@@ -4,19 +4,31 @@
 mod calls;
 mod explain;
 mod identity;
+mod issuer;
+mod jwt_login;
 mod names;
 mod policy;
+mod program_sessions;
 mod refusal;
 mod rights;
 mod role;
 mod step;
+mod token;
+mod trust;
 
 pub use calls::{CALLS, Call, Caller, Who, may};
 pub use explain::RightHolder;
-pub use identity::{Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session};
-pub use names::{Names, NamesError, SOCKET_GROUP, SubjectName, SubjectNameError, TLS_CA_GROUP};
+pub use identity::{Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher};
+pub use issuer::{Issuer, IssuerKind, IssuerKindError, OidcClient};
+pub use jwt_login::{JwtLogin, JwtLoginError};
+pub use names::{
+    IssuerName, IssuerNameError, Names, NamesError, SOCKET_GROUP, SubjectName, SubjectNameError,
+    TLS_CA_GROUP,
+};
 pub use policy::{Credential, Policy};
 pub use refusal::{AccessRefusal, RefusalKind};
 pub use rights::{Need, Rights};
 pub use role::{Kind, Role, Verb, WordError};
 pub use step::{IdentityChange, Step};
+pub use token::{Network, NetworkError, Token, TokenDigest};
+pub use trust::{JwtEntry, JwtRequest, note_of};

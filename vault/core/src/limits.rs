@@ -54,14 +54,42 @@ pub const IDENTITY_SESSIONS_MAX: usize = 50;
 pub const SESSIONS_MAX: usize = 50_000;
 /// A session lasts a working day.
 pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
+/// A session of a pipeline or another program lasts for a job.
+pub const PROGRAM_SESSION_NS: u64 = 3_600 * 1_000_000_000;
+/// Sessions of all programs, beside those of people. One more, and the identity with the most loses its oldest.
+pub const PROGRAM_SESSIONS_MAX: usize = 50_000;
+/// Issuers of JWTs: a login looks at each of them.
+pub const ISSUERS_MAX: usize = 64;
+/// The name of an issuer: it begins the names of its groups and of its newcomers.
+pub const ISSUER_NAME_BYTES_MAX: usize = 24;
+/// An OIDC client's ID, its scopes, and the name of its claim of groups.
+pub const ISSUER_FIELD_BYTES_MAX: usize = 255;
+/// The certificates that an issuer is known by: strangers are sent those of all providers of OIDC.
+pub const ISSUER_CA_BYTES_MAX: usize = 16 << 10;
+/// An issuer's keys, and what it says of itself.
+pub const ISSUER_ANSWER_BYTES_MAX: usize = 256 << 10;
+/// Claims that one login names.
+pub const LOGIN_CLAIMS_MAX: usize = 8;
+/// The name of a claim, its value, and a group that a provider tells. OpenID Connect allows so many for `sub`.
+pub const CLAIM_BYTES_MAX: usize = 255;
+/// Tokens of one identity: two, so that one can be replaced without a pause.
+pub const IDENTITY_TOKENS_MAX: usize = 2;
+/// A program's token lasts so long if nothing is said.
+pub const ACCESS_TOKEN_NS: u64 = 90 * 86_400 * 1_000_000_000;
+/// And a year at most, also a leap year.
+pub const ACCESS_TOKEN_NS_MAX: u64 = 366 * 86_400 * 1_000_000_000;
+/// Networks that a token may be used from.
+pub const TOKEN_NETWORKS_MAX: usize = 16;
 /// An invitation lasts for the way through a chat, where it then stays.
 pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
 /// Of a login: time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
 pub const CHALLENGE_SECS: u64 = 120;
 /// Calls that read values, of one person on one manager: the million records of the audit then last eleven days.
 pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
-/// Logins of one identity on one manager: enough for a pipeline that logs in with each job.
+/// Logins of one person on one manager, and logins with one JWT: a job that loops leaves room for the other jobs.
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
+/// Logins of one program on one manager: as many as its reads.
+pub const PROGRAM_LOGINS: Rate = READS;
 /// Members that one change of a group names: the audit keeps all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
 /// Values of one read: the audit names all of them.

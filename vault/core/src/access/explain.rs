@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 /// Somebody who has a right.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RightHolder {
-    /// An identity, or a built-in group.
+    /// An identity, a built-in group, or a group of a provider of OIDC.
     pub subject: SubjectName,
     pub binding: Binding,
     /// It may not read the value, but may give it to a service whose command it chooses.
@@ -25,7 +25,8 @@ impl Policy {
         now: Timestamp,
     ) -> impl Iterator<Item = RightHolder> {
         let identities = self.identities().map(|identity| identity.name.clone());
-        SubjectName::built_in().into_iter().chain(identities).filter_map(move |subject| {
+        let groups = SubjectName::built_in().into_iter().chain(self.told_groups().cloned());
+        groups.chain(identities).filter_map(move |subject| {
             let rights = self.rights_of_subject(&subject, now);
             if let Some(binding) = rights.binding_for(need).cloned() {
                 return Some(RightHolder { subject, binding, is_by_use: false });

@@ -6,8 +6,10 @@ use std::fmt;
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
 
-use super::names::{Names, SubjectName};
+use super::jwt_login::JwtLogin;
+use super::names::{IssuerName, Names, SubjectName};
 use super::role::Role;
+use super::token::{Token, TokenDigest};
 use crate::id::{NodeId, ObjectId};
 use crate::time::Timestamp;
 
@@ -50,7 +52,8 @@ pub struct Identity {
     pub name: SubjectName,
     pub groups: BTreeSet<SubjectName>,
     pub logins: BTreeSet<Login>,
-    /// Some may have ended.
+    pub tokens: Vec<Token>,
+    /// Those of a person; some may have ended.
     pub sessions: Vec<Session>,
     pub invitation: Option<Invitation>,
     pub until: Timestamp,
@@ -65,6 +68,7 @@ impl Identity {
             name,
             groups: BTreeSet::new(),
             logins: BTreeSet::new(),
+            tokens: Vec::new(),
             sessions: Vec::new(),
             invitation: None,
             until: FOREVER,
@@ -81,14 +85,28 @@ impl Identity {
     pub fn session(&self, key: &KeyDigest) -> Option<&Session> {
         self.sessions.iter().find(|session| session.key == *key)
     }
+
+    /// One of its tokens, also if it has ended.
+    pub fn token(&self, digest: TokenDigest) -> Option<&Token> {
+        self.tokens.iter().find(|token| token.digest == digest)
+    }
 }
 
 /// A way to prove an identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Login {
     SshKey(Fingerprint),
     /// A user ID, by the kernel's word. It is a person on this one manager.
     User(NodeId, u32),
+    /// Of a pipeline; or of a person, if the issuer is a provider of OIDC.
+    Jwt(JwtLogin),
+}
+
+impl Login {
+    /// Who signs for it, if it is by JWT.
+    pub fn issuer(&self) -> Option<&IssuerName> {
+        if let Self::Jwt(login) = self { Some(login.issuer()) } else { None }
+    }
 }
 
 impl fmt::Display for Login {
@@ -96,28 +114,64 @@ impl fmt::Display for Login {
         match self {
             Self::SshKey(key) => key.fmt(out),
             Self::User(node, uid) => write!(out, "{node}:{uid}"),
+            Self::Jwt(login) => login.fmt(out),
         }
     }
 }
 
 /// A key that stands for an identity, for a while.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub key: KeyDigest,
-    /// The SSH key that vouched for it.
-    pub by: Fingerprint,
+    pub by: Voucher,
     pub until: Timestamp,
+    /// Those that a provider of OIDC told at the login.
+    pub groups: Vec<SubjectName>,
+}
+
+/// What vouched for a session. When that is removed, the session ends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Voucher {
+    SshKey(Fingerprint),
+    Jwt(JwtLogin),
+    Token(TokenDigest),
+}
+
+impl Session {
+    /// One without groups of its own.
+    pub fn new(key: KeyDigest, by: Voucher, until: Timestamp) -> Self {
+        Self { key, by, until, groups: Vec::new() }
+    }
+}
+
+impl Voucher {
+    pub(super) fn is(&self, login: &Login) -> bool {
+        match self {
+            Self::SshKey(key) => *login == Login::SshKey(*key),
+            Self::Jwt(own) => matches!(login, Login::Jwt(other) if other == own),
+            Self::Token(_) => false,
+        }
+    }
+
+    pub(super) fn issuer(&self) -> Option<&IssuerName> {
+        if let Self::Jwt(login) = self { Some(login.issuer()) } else { None }
+    }
 }
 
 /// Short, but enough to tell the sessions of one identity apart.
 impl fmt::Display for Session {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b, c, d, ..] = *self.key.bytes();
-        write!(out, "session {:08x} by SSH key {}", u32::from_be_bytes([a, b, c, d]), self.by)
+        write!(out, "session {:08x} by ", u32::from_be_bytes([a, b, c, d]))?;
+        match &self.by {
+            Voucher::SshKey(key) => write!(out, "SSH key {key}"),
+            Voucher::Jwt(login) => write!(out, "JWT of {}", login.issuer()),
+            Voucher::Token(digest) => write!(out, "token {digest}"),
+        }
     }
 }
 
-/// The right to register one SSH key.
+/// The right to register one SSH key, or one subject of a provider of OIDC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invitation {
     pub code: CodeDigest,

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::limits::NAME_BYTES_MAX;
+use crate::id::ObjectId;
+use crate::limits::{CLAIM_BYTES_MAX, ISSUER_NAME_BYTES_MAX, NAME_BYTES_MAX};
 use crate::name::SecretName;
 
 /// `*`, one name, or a prefix that ends in `-`, `_` or `.` with `*` behind it. In lower case.
@@ -63,14 +64,15 @@ impl Names {
     }
 }
 
-/// The name of an identity or a group: both share one set of names. In lower case.
+/// The name of an identity or a group: both share one set of names. In lower case; but a group that a provider of OIDC tells
+/// is `ISSUER:GROUP`, with the group as the provider spells it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubjectName(Arc<str>);
 
 /// Text that names no identity or group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of an identity or a group has at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', begins and ends with a letter or digit, and is not 'root'"
+    "the name of an identity or a group has at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', begins and ends with a letter or digit, and is not 'root'; a group of an OIDC provider is ISSUER:GROUP, without blanks"
 )]
 pub struct SubjectNameError;
 
@@ -83,8 +85,28 @@ impl SubjectName {
     /// Takes a name as it is typed.
     pub fn parse(text: &str) -> Result<Self, SubjectNameError> {
         let name = text.to_ascii_lowercase();
+        if let Some((issuer, group)) = text.split_once(':').filter(|_| name != SOCKET_GROUP) {
+            let issuer = IssuerName::parse(issuer).map_err(|_| SubjectNameError)?;
+            let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"*#'\"".contains(&byte);
+            let fits = (1..=CLAIM_BYTES_MAX).contains(&group.len()) && group.bytes().all(is_plain);
+            return fits.then(|| Self(format!("{issuer}:{group}").into())).ok_or(SubjectNameError);
+        }
         let fits = name == SOCKET_GROUP || name != "root" && SecretName::parse(&name).is_ok();
         if fits { Ok(Self(name.into())) } else { Err(SubjectNameError) }
+    }
+
+    /// For a person whom a group lets in: `corp.alice.k3x9w2`. People choose the middle part themselves, so it is never all.
+    pub(super) fn of_newcomer(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
+        let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
+        let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
+        let user = if user.is_empty() { "user" } else { &user };
+        let end: String = id.as_str().chars().rev().take(6).collect();
+        Self(format!("{issuer}.{user}.{end}").into())
+    }
+
+    /// Of a group that a provider tells: the provider.
+    pub fn issuer(&self) -> Option<&str> {
+        self.0.split_once(':').map(|(issuer, _)| issuer).filter(|_| !self.is_built_in())
     }
 
     /// Both built-in groups.
@@ -100,6 +122,38 @@ impl SubjectName {
     /// As it is shown.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+/// What an issuer of JWTs is called here. In lower case.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IssuerName(Arc<str>);
+
+/// Text that names no issuer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the name of an issuer has at most {ISSUER_NAME_BYTES_MAX} letters, digits, '-', '_' and '.', begins and ends with a letter or digit, and is not 'local'"
+)]
+pub struct IssuerNameError;
+
+impl IssuerName {
+    /// Takes a name as it is typed.
+    pub fn parse(text: &str) -> Result<Self, IssuerNameError> {
+        let name = text.to_ascii_lowercase();
+        let is_short = name.len() <= ISSUER_NAME_BYTES_MAX;
+        let fits = is_short && name != "local" && SecretName::parse(&name).is_ok();
+        if fits { Ok(Self(name.into())) } else { Err(IssuerNameError) }
+    }
+
+    /// As it is shown.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for IssuerName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0)
     }
 }
 
@@ -142,6 +196,16 @@ mod tests {
         assert_eq!(SubjectName::parse("Alice"), SubjectName::parse("alice"));
         assert!(SubjectName::parse("TLS-CA").unwrap().is_built_in());
         for wrong in ["root", "ROOT", "*", "a-*", "local:other", "root@host", "\u{212a}im", ""] {
+            assert_eq!(SubjectName::parse(wrong), Err(SubjectNameError), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_group_of_a_provider_keeps_its_spelling() {
+        let group = SubjectName::parse("Corp:/Shop/Ops:1").unwrap();
+        assert_eq!((group.as_str(), group.issuer()), ("corp:/Shop/Ops:1", Some("corp")));
+        assert_eq!(SubjectName::parse(SOCKET_GROUP).unwrap().issuer(), None);
+        for wrong in ["corp:", ":ops", "corp:*", "corp:a b", "corp:\u{212a}"] {
             assert_eq!(SubjectName::parse(wrong), Err(SubjectNameError), "{wrong:?}");
         }
     }

@@ -6,17 +6,23 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use pki::public::KeyDigest;
 
-use super::identity::{Binding, CodeDigest, FOREVER, Identity, Login};
-use super::names::{Names, SubjectName};
+use super::identity::{Binding, CodeDigest, FOREVER, Identity, Login, Session};
+use super::issuer::Issuer;
+use super::jwt_login::JwtLogin;
+use super::names::{IssuerName, Names, SubjectName};
+use super::program_sessions::ProgramSessions;
 use super::refusal::AccessRefusal;
 use super::role::Role;
+use super::token::TokenDigest;
+use crate::time::Timestamp;
 
 /// What somebody shows to be taken for an identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Credential {
     Login(Login),
     Session(KeyDigest),
     Invitation(CodeDigest),
+    Token(TokenDigest),
 }
 
 /// Who there is, and what they are bound to. Copies share their structure.
@@ -31,6 +37,10 @@ pub struct Policy {
     credentials: OrdMap<Credential, SubjectName>,
     binding_count: usize,
     session_count: usize,
+    /// Invariant: that of each login by JWT is among them.
+    pub(super) issuers: OrdMap<IssuerName, Arc<Issuer>>,
+    /// Invariant: each is by a login or a token that its identity has.
+    pub(super) programs: ProgramSessions,
 }
 
 /// What holds in a cluster of before there were rights: both built-in groups may do what they always could.
@@ -57,6 +67,8 @@ impl Policy {
             credentials: OrdMap::new(),
             binding_count: 0,
             session_count: 0,
+            issuers: OrdMap::new(),
+            programs: ProgramSessions::default(),
         }
     }
 
@@ -68,6 +80,63 @@ impl Policy {
     /// Whose a credential is, also if it has ended.
     pub fn owner(&self, credential: &Credential) -> Option<&Arc<Identity>> {
         self.identities.get(self.credentials.get(credential)?)
+    }
+
+    /// The session of a key and its identity, also if it has ended.
+    pub fn session(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, &Session)> {
+        if let Some((name, session)) = self.programs.find(key) {
+            return Some((self.identities.get(name)?, session));
+        }
+        let identity = self.owner(&Credential::Session(*key))?;
+        Some((identity, identity.session(key)?))
+    }
+
+    /// How many sessions an identity has now.
+    pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
+        let own = identity.sessions.iter().filter(|session| now < session.until).count();
+        own.saturating_add(self.programs.count_of(&identity.name, now))
+    }
+
+    /// The sessions of all programs, each with its identity.
+    pub fn program_sessions(&self) -> impl Iterator<Item = (&Arc<Identity>, &Session)> {
+        self.programs.all().filter_map(|(name, one)| Some((self.identities.get(name)?, one)))
+    }
+
+    /// Adds one of those.
+    pub fn put_program_session(&mut self, identity: SubjectName, session: Session) {
+        self.programs.insert(identity, session);
+    }
+
+    /// The logins that have the same ID claim as the least of them, each with its identity.
+    pub(super) fn logins_with_id_of<'a>(
+        &'a self,
+        least: &'a JwtLogin,
+    ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> {
+        let following = self.credentials.range(Credential::Login(Login::Jwt(least.clone()))..);
+        following.map_while(|(credential, name)| {
+            let Credential::Login(Login::Jwt(login)) = credential else { return None };
+            login.has_id_of(least).then_some((login, name))
+        })
+    }
+
+    /// The issuer of a name.
+    pub fn issuer(&self, name: &IssuerName) -> Option<&Arc<Issuer>> {
+        self.issuers.get(name)
+    }
+
+    /// All issuers, ordered by name.
+    pub fn issuers(&self) -> impl ExactSizeIterator<Item = &Arc<Issuer>> {
+        self.issuers.values()
+    }
+
+    /// Adds an issuer, or replaces the one of its name.
+    pub fn put_issuer(&mut self, issuer: Arc<Issuer>) {
+        self.issuers.insert(issuer.name.clone(), issuer);
+    }
+
+    /// The groups of providers of OIDC that are bound, ordered by name. Who is in them is not kept here.
+    pub fn told_groups(&self) -> impl Iterator<Item = &SubjectName> {
+        self.bindings.keys().filter(|name| name.issuer().is_some())
     }
 
     /// All identities, ordered by name.
@@ -87,6 +156,9 @@ impl Policy {
 
     /// Whether there is an identity or a group of this name.
     pub fn has_subject(&self, name: &SubjectName) -> bool {
+        if let Some(issuer) = name.issuer() {
+            return IssuerName::parse(issuer).is_ok_and(|issuer| self.is_for_people(&issuer));
+        }
         name.is_built_in() || self.has_group(name) || self.identities.contains_key(name)
     }
 
@@ -102,6 +174,7 @@ impl Policy {
         let mut names: Vec<_> =
             identities.chain(self.groups.range::<_, str>(range)).cloned().collect();
         names.extend(SubjectName::built_in().into_iter().filter(|name| name.as_str() > after));
+        names.extend(self.told_groups().filter(|name| name.as_str() > after).cloned());
         names.sort();
         names
     }
@@ -199,7 +272,11 @@ impl Policy {
 }
 
 fn credentials_of(identity: &Identity) -> impl Iterator<Item = Credential> {
-    let logins = identity.logins.iter().copied().map(Credential::Login);
+    let logins = identity.logins.iter().cloned().map(Credential::Login);
+    let tokens = identity.tokens.iter().map(|token| Credential::Token(token.digest));
     let sessions = identity.sessions.iter().map(|session| Credential::Session(session.key));
-    logins.chain(sessions).chain(identity.invitation.map(|one| Credential::Invitation(one.code)))
+    logins
+        .chain(tokens)
+        .chain(sessions)
+        .chain(identity.invitation.map(|one| Credential::Invitation(one.code)))
 }

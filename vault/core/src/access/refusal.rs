@@ -34,9 +34,20 @@ impl RefusalKind {
 
 impl AccessRefusal {
     pub(super) fn no_subject(name: &SubjectName) -> Self {
+        if let Some(issuer) = name.issuer() {
+            return RefusalKind::NotFound.because(format!(
+                "{name} would be a group of the OIDC provider {issuer}, and there is none. See: coffer access issuer ls"
+            ));
+        }
         RefusalKind::NotFound.because(format!(
             "there is no identity or group {name}. Create it first: coffer access invite {name}"
         ))
+    }
+
+    pub(super) fn no_invitation() -> Self {
+        RefusalKind::Denied.because(
+            "this invitation was used, has ended, or never existed. Ask for a new one: coffer access invite NAME",
+        )
     }
 
     pub(super) fn require_room(count: usize, max: usize, what: &str) -> Result<(), Self> {

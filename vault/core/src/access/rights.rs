@@ -1,11 +1,12 @@
 //! The one decision: may this caller do this verb on this name, now? Rights only add up, so order means nothing.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use pki::public::KeyDigest;
 
-use super::identity::{Binding, FOREVER, Identity, Login, Session};
+use super::identity::{Binding, FOREVER, Identity, Login, Session, Voucher};
 use super::names::{Names, SOCKET_GROUP, SubjectName, TLS_CA_GROUP};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
@@ -123,8 +124,8 @@ impl Policy {
 
     /// Of whoever proved a key on another machine.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
-        let identity = self.owner(&Credential::Session(*key)).cloned();
-        let session = identity.as_ref().and_then(|identity| identity.session(key)).copied();
+        let found = self.session(key).map(|(identity, one)| (Arc::clone(identity), one.clone()));
+        let (identity, session) = found.unzip();
         self.gathered(Rights { identity, session, ..Rights::at(now) })
     }
 
@@ -176,7 +177,8 @@ impl Rights {
     /// The caller's own name first, then those of its groups.
     pub fn subjects(&self) -> impl Iterator<Item = &str> {
         let own = self.identity.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
-        own.map(SubjectName::as_str).chain(self.built_in)
+        let told = self.session.iter().flat_map(|session| &session.groups);
+        own.chain(told).map(SubjectName::as_str).chain(self.built_in)
     }
 
     /// The bindings that hold now.
@@ -230,6 +232,16 @@ impl Rights {
             }
             _ => Ok(()),
         }
+    }
+
+    /// The same, and a session whose token may not be used from this address.
+    pub fn require_login_from(&self, address: IpAddr) -> Result<(), AccessRefusal> {
+        self.require_login()?;
+        let Some(Voucher::Token(digest)) = self.session().map(|one| &one.by) else { return Ok(()) };
+        if self.identity().and_then(|one| one.token(*digest)).is_some_and(|it| it.allows(address)) {
+            return Ok(());
+        }
+        Err(RefusalKind::Denied.because(format!("this login may not be used from {address}")))
     }
 
     /// Refuses unless a need is met. It says which right is missing, and nothing of what exists.

@@ -1,16 +1,22 @@
 //! Changes of who there is and what they may do: what each needs, and what it does.
 
 use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
 
-use super::identity::{Binding, CodeDigest, Identity, Invitation, Login, Session};
-use super::names::SubjectName;
+use super::identity::{Binding, CodeDigest, Identity, Invitation, Login, Session, Voucher};
+use super::issuer::Issuer;
+use super::names::{IssuerName, SubjectName};
 use super::policy::{Credential, Policy};
+use super::program_sessions::ProgramSessions;
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::rights::Need;
 use super::role::{Kind, Verb};
+use super::token::{Token, TokenDigest};
+use super::trust::JwtEntry;
 use crate::id::ObjectId;
 use crate::limits::{
     BINDINGS_MAX, CHALLENGE_SECS, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX,
@@ -40,9 +46,23 @@ pub enum Step {
         code: Option<CodeDigest>,
     },
     Logout(KeyDigest),
+    /// Adds an issuer, or replaces the one of its name.
+    SetIssuer(Arc<Issuer>),
+    /// With `force`, also one that is in use.
+    RemoveIssuer {
+        name: IssuerName,
+        force: bool,
+    },
+    JwtLogin(Box<JwtEntry>),
+    /// The manager was shown the token, from this address.
+    TokenLogin {
+        session: KeyDigest,
+        token: TokenDigest,
+        from: IpAddr,
+    },
 }
 
-/// What changes about an identity. A new one is created by an invitation, or by its first login.
+/// What changes about an identity. A new one is created by an invitation, or by its first login or token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityChange {
     pub name: SubjectName,
@@ -55,13 +75,27 @@ pub struct IdentityChange {
     pub until: Option<Timestamp>,
     pub add_login: Option<Login>,
     pub remove_login: Option<Login>,
+    pub add_token: Option<Token>,
+    pub remove_token: Option<TokenDigest>,
 }
 
 impl IdentityChange {
     /// One that changes nothing.
     pub fn of(name: SubjectName, id: ObjectId) -> Self {
         let (invite, grant, is_suspended, until) = (None, None, None, None);
-        Self { name, id, invite, grant, is_suspended, until, add_login: None, remove_login: None }
+        let (add_login, remove_login, add_token, remove_token) = (None, None, None, None);
+        Self {
+            name,
+            id,
+            invite,
+            grant,
+            is_suspended,
+            until,
+            add_login,
+            remove_login,
+            add_token,
+            remove_token,
+        }
     }
 }
 
@@ -89,6 +123,7 @@ impl Policy {
                     change.until.zip(known).is_some_and(|(until, one)| until > one.until);
                 let opens = change.invite.is_some()
                     || change.add_login.is_some()
+                    || change.add_token.is_some()
                     || change.is_suspended == Some(false)
                     || is_longer;
                 let subjects =
@@ -101,8 +136,19 @@ impl Policy {
                 [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
             }
             Step::Remove(_) => vec![everybody],
+            // Whoever chooses an issuer's keys can log in as all who come by it.
+            Step::SetIssuer(issuer) => {
+                let subjects = self.subjects_of_issuer(&issuer.name);
+                let identities = subjects.iter().filter_map(|name| self.identity(name.as_str()));
+                let given = subjects.iter().chain(identities.flat_map(|one| &one.groups));
+                let own = [Need::of_all(Verb::Write, Kind::Cluster), everybody];
+                own.into_iter().chain(given.flat_map(all_of)).collect()
+            }
+            Step::RemoveIssuer { .. } => vec![Need::of_all(Verb::Write, Kind::Cluster), everybody],
             // The key is the right.
-            Step::Login { .. } | Step::Logout(_) => Vec::new(),
+            Step::Login { .. } | Step::Logout(_) | Step::JwtLogin(_) | Step::TokenLogin { .. } => {
+                Vec::new()
+            }
         }
     }
 
@@ -127,6 +173,12 @@ impl Policy {
             Step::Remove(name) => next.remove(name)?,
             Step::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
             Step::Logout(key) => next.log_out(key, now),
+            Step::SetIssuer(issuer) => next.set_issuer(issuer)?,
+            Step::RemoveIssuer { name, force } => next.remove_issuer(name, *force)?,
+            Step::JwtLogin(entry) => next.enter(entry, now)?,
+            Step::TokenLogin { session, token, from } => {
+                next.enter_by_token(*session, (*token, *from), now)?
+            }
         }
         Ok(next)
     }
@@ -183,20 +235,13 @@ impl Policy {
         change: &IdentityChange,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let IdentityChange {
-            name,
-            id,
-            invite,
-            grant,
-            is_suspended,
-            until,
-            add_login,
-            remove_login,
-        } = change;
+        let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
+        let is_let_in =
+            invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
         let mut identity = match self.identity(name.as_str()) {
             Some(known) => Identity::clone(known),
             None if self.has_subject(name) => return Err(is_not(name, "an identity")),
-            None if invite.is_none() && add_login.is_none() => {
+            None if !is_let_in || name.issuer().is_some() => {
                 return Err(AccessRefusal::no_subject(name));
             }
             None => {
@@ -208,37 +253,62 @@ impl Policy {
         identity.is_suspended = is_suspended.unwrap_or(identity.is_suspended);
         if identity.is_suspended {
             (identity.sessions, identity.invitation) = (Vec::new(), None);
+            self.programs.remove_of(name, |_| true);
         }
-        if let Some(login) = remove_login {
-            if !identity.logins.remove(login) {
-                let text = format!("{name} has no such login. See: coffer access inspect {name}");
-                return Err(RefusalKind::NotFound.because(text));
-            }
-            identity.sessions.retain(|session| Login::SshKey(session.by) != *login);
-        }
-        if let Some(login) = add_login {
-            self.add_login(&mut identity, *login)?;
-        }
+        self.change_logins(&mut identity, change, now)?;
         if let Some(code) = invite {
             if !identity.is_active(now) {
                 return Err(AccessRefusal { kind: RefusalKind::Invalid, ..identity.inactive() });
             }
             identity.invitation = Some(Invitation { code: *code, until: now.plus(INVITATION_NS) });
         }
+        self.require_no_person_with_token(&identity)?;
         self.put_identity(identity);
         grant.as_ref().map_or(Ok(()), |binding| self.grant(binding, now))
     }
 
-    fn add_login(&self, identity: &mut Identity, login: Login) -> Result<(), AccessRefusal> {
-        match self.owner(&Credential::Login(login)) {
+    fn change_logins(
+        &mut self,
+        identity: &mut Identity,
+        change: &IdentityChange,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let IdentityChange { name, add_login, remove_login, add_token, remove_token, .. } = change;
+        let missing = |what| {
+            RefusalKind::NotFound
+                .because(format!("{name} has no such {what}. See: coffer access inspect {name}"))
+        };
+        if let Some(login) = remove_login {
+            identity.logins.take(login).ok_or_else(|| missing("login"))?;
+            identity.sessions.retain(|session| !session.by.is(login));
+            self.programs.remove_of(name, |session| session.by.is(login));
+        }
+        if let Some(digest) = *remove_token {
+            identity.token(digest).ok_or_else(|| missing("token"))?;
+            identity.tokens.retain(|token| token.digest != digest);
+            self.programs.remove_of(name, |session| session.by == Voucher::Token(digest));
+        }
+        add_login.iter().try_for_each(|login| self.add_login(identity, login))?;
+        add_token.iter().try_for_each(|token| self.add_token(identity, token, now))
+    }
+
+    pub(super) fn add_login(
+        &mut self,
+        identity: &mut Identity,
+        login: &Login,
+    ) -> Result<(), AccessRefusal> {
+        if let Login::Jwt(login) = login {
+            self.admit_login(login)?;
+        }
+        match self.owner(&Credential::Login(login.clone())) {
             Some(owner) if owner.name == identity.name => Ok(()),
             Some(_) => Err(RefusalKind::Invalid.because(format!(
-                "{login} is the login of another identity already: use another key or user"
+                "{login} is the login of another identity already: use another key, user or claim"
             ))),
             None => {
                 let count = identity.logins.len();
                 AccessRefusal::require_room(count, IDENTITY_LOGINS_MAX, "logins of one identity")?;
-                identity.logins.insert(login);
+                identity.logins.insert(login.clone());
                 Ok(())
             }
         }
@@ -251,7 +321,7 @@ impl Policy {
         remove: &[SubjectName],
     ) -> Result<(), AccessRefusal> {
         if !self.has_group(name) {
-            if self.has_subject(name) || add.is_empty() {
+            if self.has_subject(name) || name.issuer().is_some() || add.is_empty() {
                 return Err(is_not(name, "a group whose members can be changed"));
             }
             AccessRefusal::require_room(self.groups().len(), GROUPS_MAX, "groups")?;
@@ -295,6 +365,7 @@ impl Policy {
             );
         }
         self.retain_bindings(name, |_| false);
+        self.programs.remove_of(name, |_| true);
         self.remove_identity(name);
         self.remove_group(name);
         self.change_identities(
@@ -311,18 +382,24 @@ impl Policy {
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<&Identity, AccessRefusal> {
-        let invited = code.and_then(|code| self.owner(&Credential::Invitation(code)));
-        let invited = invited.filter(|one| one.invitation.is_some_and(|open| now < open.until));
+        let invited = self.invited(code, now);
         match (invited.or_else(|| self.owner(&Credential::Login(Login::SshKey(by)))), code) {
             (Some(identity), _) if identity.is_active(now) => Ok(identity),
             (Some(identity), _) => Err(identity.inactive()),
-            (None, Some(_)) => Err(RefusalKind::Denied.because(
-                "this invitation was used, has ended, or never existed. Ask for a new one: coffer access invite NAME",
-            )),
+            (None, Some(_)) => Err(AccessRefusal::no_invitation()),
             (None, None) => Err(RefusalKind::Denied.because(format!(
                 "the SSH key {by} is not known here. Choose another with --key, or ask for an invitation: coffer access invite NAME"
             ))),
         }
+    }
+
+    pub(super) fn invited(
+        &self,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Option<&Arc<Identity>> {
+        let invited = self.owner(&Credential::Invitation(code?));
+        invited.filter(|one| one.invitation.is_some_and(|open| now < open.until))
     }
 
     fn log_in(
@@ -332,36 +409,55 @@ impl Policy {
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        // The key of one that has ended is known for as long as its login could be sent again.
-        let is_kept = |session: &Session| now < session.until.plus(CHALLENGE_SECS * 1_000_000_000);
+        self.drop_ended_sessions(now);
+        let mut identity = self.who_logs_in(by, code, now)?.clone();
+        self.add_login(&mut identity, &Login::SshKey(by))?;
+        let session = Session::new(key, Voucher::SshKey(by), identity.until);
+        self.open_session(identity, session, code, now)
+    }
+
+    /// Once they take all room.
+    pub(super) fn drop_ended_sessions(&mut self, now: Timestamp) {
         if self.session_count() >= SESSIONS_MAX {
             self.change_identities(
-                |one| !one.sessions.iter().all(is_kept),
-                |one| one.sessions.retain(is_kept),
+                |one| !one.sessions.iter().all(|session| is_kept(session, now)),
+                |one| one.sessions.retain(|session| is_kept(session, now)),
             );
         }
-        let mut identity = self.who_logs_in(by, code, now)?.clone();
-        if self.owner(&Credential::Session(key)).is_some() {
-            return Err(
-                RefusalKind::Invalid.because("this key was a session already: make a new one")
-            );
-        }
-        self.add_login(&mut identity, Login::SshKey(by))?;
+    }
+
+    /// Gives a person a session, for a working day at most. The invitation that it came by is used up.
+    pub(super) fn open_session(
+        &mut self,
+        mut identity: Identity,
+        session: Session,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        self.require_new_key(&session.key)?;
         identity.invitation = identity.invitation.filter(|open| Some(open.code) != code);
-        identity.sessions.retain(is_kept);
+        identity.sessions.retain(|session| is_kept(session, now));
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
             identity.sessions.sort_by_key(|session| session.until);
             identity.sessions.remove(0);
         } else {
             AccessRefusal::require_room(self.session_count(), SESSIONS_MAX, "sessions")?;
         }
-        let until = now.plus(SESSION_NS).min(identity.until);
-        identity.sessions.push(Session { key, by, until });
+        identity
+            .sessions
+            .push(Session { until: now.plus(SESSION_NS).min(session.until), ..session });
         self.put_identity(identity);
         Ok(())
     }
 
+    pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
+        let used =
+            || RefusalKind::Invalid.because("this key was a session already: make a new one");
+        self.session(key).map_or(Ok(()), |_| Err(used()))
+    }
+
     fn log_out(&mut self, key: &KeyDigest, now: Timestamp) {
+        self.programs.remove(key);
         let Some(identity) = self.owner(&Credential::Session(*key)) else { return };
         let mut identity = Identity::clone(identity);
         for session in identity.sessions.iter_mut().filter(|session| session.key == *key) {
@@ -372,8 +468,14 @@ impl Policy {
 
     /// Ends every session and every invitation.
     pub(crate) fn log_all_out(&mut self) {
+        self.programs = ProgramSessions::default();
         self.change_identities(|_| true, |one| (one.sessions, one.invitation) = (Vec::new(), None));
     }
+}
+
+/// The key of a session that has ended is known for as long as its login could be sent again.
+fn is_kept(session: &Session, now: Timestamp) -> bool {
+    now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }
 
 fn is_not(name: &SubjectName, what: &str) -> AccessRefusal {
@@ -396,16 +498,31 @@ impl fmt::Display for Step {
             }
             Self::Remove(name) => write!(out, "remove {name}"),
             Self::Login { code: Some(_), .. } => out.write_str("login by invitation"),
-            Self::Login { code: None, .. } => out.write_str("login"),
             Self::Logout(_) => out.write_str("logout"),
+            Self::SetIssuer(issuer) => issuer.fmt(out),
+            Self::RemoveIssuer { name, .. } => write!(out, "remove issuer {name}"),
+            Self::JwtLogin(entry) if entry.code.is_some() => out.write_str("login by invitation"),
+            Self::Login { code: None, .. } | Self::JwtLogin(_) | Self::TokenLogin { .. } => {
+                out.write_str("login")
+            }
         }
     }
 }
 
 impl fmt::Display for IdentityChange {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, id: _, invite, grant, is_suspended, until, add_login, remove_login } =
-            self;
+        let Self {
+            name,
+            id: _,
+            invite,
+            grant,
+            is_suspended,
+            until,
+            add_login,
+            remove_login,
+            add_token,
+            remove_token,
+        } = self;
         let parts = [
             invite.map(|_| format!("invite {name}")),
             grant.as_ref().map(|binding| format!("grant {binding}")),
@@ -414,8 +531,10 @@ impl fmt::Display for IdentityChange {
                 super::identity::FOREVER => format!("{name} has no end"),
                 until => format!("{name} ends at {}", until.to_second()),
             }),
-            add_login.map(|login| format!("{name} logs in by {login}")),
-            remove_login.map(|login| format!("{name} no longer logs in by {login}")),
+            add_login.as_ref().map(|login| format!("{name} logs in by {login}")),
+            remove_login.as_ref().map(|login| format!("{name} no longer logs in by {login}")),
+            add_token.as_ref().map(|token| format!("{name} logs in by {token}")),
+            remove_token.map(|token| format!("{name} no longer logs in by token {token}")),
         ];
         out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }

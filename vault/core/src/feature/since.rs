@@ -1,9 +1,10 @@
 //! The level at which each action came. A new command, or a new meaning of an old one, gets a line here.
 
 use super::{
-    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, PEOPLE, RETURNS, RIGHTS, SERVICES,
-    SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
+    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, PEOPLE, PIPELINES, RETURNS, RIGHTS,
+    SERVICES, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
 };
+use crate::access::{self, Login, SubjectName};
 use crate::command::{Action, ManagerPlace, TaskChange};
 use crate::node::Machine;
 use crate::root::Step;
@@ -19,7 +20,8 @@ pub fn since(action: &Action) -> Level {
     match action {
         Action::RedeemTicket(redeem) => redeem.spec.task.level().max(TICKETS),
         Action::CreateToken(new) => of_token(&new.purpose),
-        Action::Access(_) | Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
+        Action::Access(step) => of_access(step),
+        Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
         Action::Reenroll(..) => RETURNS,
         Action::EndFormerKeys(..) => KEYS_END,
         Action::ConfirmNode(..) => RIGHTS,
@@ -67,6 +69,30 @@ pub fn since(action: &Action) -> Level {
             changes.iter().map(of_change).fold(Level::FIRST, Level::max)
         }
     }
+}
+
+fn of_access(step: &access::Step) -> Level {
+    use access::Step;
+    let is_told = |name: &SubjectName| name.issuer().is_some();
+    let is_later = match step {
+        Step::Grant(binding) | Step::Revoke(binding) => is_told(&binding.subject),
+        Step::Identity(change) => {
+            let mut logins = change.add_login.iter().chain(&change.remove_login);
+            is_told(&change.name)
+                || change.grant.as_ref().is_some_and(|binding| is_told(&binding.subject))
+                || logins.any(|login| matches!(login, Login::Jwt(_)))
+                || change.add_token.is_some()
+                || change.remove_token.is_some()
+        }
+        Step::Group { name, add, remove } => is_told(name) || add.iter().chain(remove).any(is_told),
+        Step::Remove(name) => is_told(name),
+        Step::Login { .. } | Step::Logout(_) => false,
+        Step::SetIssuer(_)
+        | Step::RemoveIssuer { .. }
+        | Step::JwtLogin(_)
+        | Step::TokenLogin { .. } => true,
+    };
+    if is_later { PIPELINES } else { PEOPLE }
 }
 
 fn of_token(purpose: &Purpose) -> Level {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::State;
-use crate::access::{Caller, Kind, Login, RefusalKind, Rights, Session, Step, Verb};
+use crate::access::{Caller, Kind, Login, RefusalKind, Rights, Verb};
 use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
 use crate::feature::{PEOPLE, RIGHTS};
@@ -118,11 +118,10 @@ impl State {
         let (rights, now) = (self.rights(Some(actor), now), now.max(self.clock));
         let detail =
             if let Action::Access(step) = action { step.to_string() } else { String::new() };
-        if let Action::Access(Step::Login { session, by, code }) = action {
-            let identity = self.policy.who_logs_in(*by, *code, now).map(|one| one.name.to_string());
-            let login = Session { key: *session, by: *by, until: now }.to_string();
-            let identity = identity.unwrap_or_default();
-            return Some(Attribution { identity, login, detail, ..Attribution::default() });
+        if let Action::Access(step) = action
+            && let Some(login) = self.policy.attribute_login(step, now)
+        {
+            return Some(Attribution { detail, ..login });
         }
         let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
         Attribution::of(&rights, needs.first().and_then(|need| rights.binding_for(need)), detail)

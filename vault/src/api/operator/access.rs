@@ -135,9 +135,11 @@ impl Access for Daemon {
         request: Request<v1::ListAccessRequest>,
     ) -> Result<Response<v1::ListAccessResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
+        // The groups of providers are not folded.
+        let (after, (_, limit)) =
+            (&request.get_ref().after, convert::page(request.get_ref().limit, ""));
         let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
-        for name in state.policy().subjects_after(after.as_ref().map_or("", Folded::as_str)) {
+        for name in state.policy().subjects_after(after) {
             let subject = subjects::subject_to(state, &rights, &name, now);
             if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
                 break;

@@ -6,7 +6,7 @@ use pki::ssh::Fingerprint;
 use proto::v1;
 use tonic::Status;
 use vault_core::access::{
-    Binding, FOREVER, Kind, Login, Names, Need, Rights, Role, SubjectName, Verb,
+    Binding, FOREVER, JwtLogin, Kind, Login, Names, Need, Rights, Role, SubjectName, Verb,
 };
 use vault_core::id::NodeId;
 use vault_core::limits::{GROUP_CHANGE_MAX, TASK_USERS_FIRST};
@@ -95,6 +95,9 @@ pub(super) fn login_from(state: &State, text: &str) -> Result<Login, Status> {
     if let Some(key) = Fingerprint::parse(text) {
         return Ok(Login::SshKey(key));
     }
+    if text.starts_with("jwt ") {
+        return JwtLogin::parse(text).map(Login::Jwt).map_err(invalid);
+    }
     let (host, uid) = split_user(text)?;
     let node =
         NodeId::parse(host).or_else(|_| state.find_node(host).map(|node| node.id)).or_status()?;
@@ -112,7 +115,7 @@ fn login_to(state: &State, login: &Login) -> String {
             Some(node) => format!("{}:{uid}", node.hostname),
             None => login.to_string(),
         },
-        Login::SshKey(_) => login.to_string(),
+        Login::SshKey(_) | Login::Jwt(_) => login.to_string(),
     }
 }
 
@@ -138,7 +141,7 @@ pub(super) fn subject_to(
         return Some(subject)
             .filter(|one| !one.bindings.is_empty() || sees_all && !name.is_built_in());
     };
-    let sessions = identity.sessions.iter().filter(|session| now < session.until).count();
+    let sessions = state.policy().sessions_of(identity, now);
     Some(v1::Subject {
         id: identity.id.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),

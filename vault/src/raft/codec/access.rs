@@ -9,12 +9,13 @@ use vault_core::access::{
     AccessRefusal, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation, Login,
     Names, Policy, RefusalKind, Role, Session, Step, SubjectName,
 };
+use vault_core::access::{TokenDigest, Voucher};
 use vault_core::cluster::ApiRoot;
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::time::Timestamp;
 
 use super::common::{sealed_from, sealed_to};
-use super::{CodecError, needed};
+use super::{CodecError, needed, trust};
 
 /// A policy in a snapshot: nothing if it is the one that older snapshots mean.
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
@@ -22,7 +23,10 @@ pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
     let bindings = policy.bindings().map(|one| Record::Binding(binding_to(one)));
     let all = [Record::Policy(stored::Blank {})].into_iter().chain(groups).chain(identities);
-    (*policy != Policy::default()).then(|| all.chain(bindings)).into_iter().flatten()
+    (*policy != Policy::default())
+        .then(|| all.chain(bindings).chain(trust::records_of(policy)))
+        .into_iter()
+        .flatten()
 }
 
 pub(super) fn step_to(step: &Step) -> stored::AccessStep {
@@ -39,6 +43,8 @@ pub(super) fn step_to(step: &Step) -> stored::AccessStep {
             until: change.until.map(end_to),
             add_login: change.add_login.as_ref().map(login_to),
             remove_login: change.remove_login.as_ref().map(login_to),
+            add_token: change.add_token.as_ref().map(trust::token_to),
+            remove_token: change.remove_token.map(|token| token.0.to_vec()),
         }),
         Step::Group { name, add, remove } => Stored::Group(stored::GroupChange {
             name: name.to_string(),
@@ -52,6 +58,16 @@ pub(super) fn step_to(step: &Step) -> stored::AccessStep {
             code: code.map(|code| code.0.to_vec()),
         }),
         Step::Logout(key) => Stored::Logout(key.bytes().to_vec()),
+        Step::SetIssuer(issuer) => Stored::SetIssuer(trust::issuer_to(issuer)),
+        Step::RemoveIssuer { name, force } => {
+            Stored::RemoveIssuer(stored::RemoveIssuer { name: name.to_string(), force: *force })
+        }
+        Step::JwtLogin(entry) => Stored::JwtLogin(trust::entry_to(entry)),
+        Step::TokenLogin { session, token, from } => Stored::TokenLogin(stored::TokenLogIn {
+            session: session.bytes().to_vec(),
+            token: token.0.to_vec(),
+            from: from.to_string(),
+        }),
     };
     stored::AccessStep { step: Some(step) }
 }
@@ -70,6 +86,8 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             until: change.until.map(end_from),
             add_login: change.add_login.map(login_from).transpose()?,
             remove_login: change.remove_login.map(login_from).transpose()?,
+            add_token: change.add_token.map(trust::token_from).transpose()?,
+            remove_token: change.remove_token.map(|it| digest(&it).map(TokenDigest)).transpose()?,
         })),
         Stored::Group(change) => Step::Group {
             name: subject_from(&change.name)?,
@@ -83,6 +101,16 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             code: code(one.code)?,
         },
         Stored::Logout(key) => Step::Logout(key_from(&key)?),
+        Stored::SetIssuer(issuer) => Step::SetIssuer(trust::issuer_from(issuer)?),
+        Stored::RemoveIssuer(one) => {
+            Step::RemoveIssuer { name: trust::name_from(&one.name)?, force: one.force }
+        }
+        Stored::JwtLogin(entry) => Step::JwtLogin(Box::new(trust::entry_from(entry)?)),
+        Stored::TokenLogin(one) => Step::TokenLogin {
+            session: key_from(&one.session)?,
+            token: TokenDigest(digest(&one.token)?),
+            from: one.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
+        },
     })
 }
 
@@ -105,17 +133,13 @@ pub(super) fn binding_from(binding: stored::Binding) -> Result<Binding, CodecErr
 }
 
 fn identity_to(identity: &Identity) -> stored::Identity {
-    let session = |one: &Session| stored::Session {
-        key: one.key.bytes().to_vec(),
-        by: one.by.0.to_vec(),
-        until: one.until.nanos(),
-    };
     stored::Identity {
         id: identity.id.to_string(),
         name: identity.name.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(login_to).collect(),
-        sessions: identity.sessions.iter().map(session).collect(),
+        tokens: identity.tokens.iter().map(trust::token_to).collect(),
+        sessions: identity.sessions.iter().map(|one| session_to(identity, one)).collect(),
         invitation: identity
             .invitation
             .map(|one| stored::Invitation { code: one.code.0.to_vec(), until: one.until.nanos() }),
@@ -125,34 +149,69 @@ fn identity_to(identity: &Identity) -> stored::Identity {
 }
 
 pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, CodecError> {
-    let session = |one: stored::Session| {
-        let (key, by) = (key_from(&one.key)?, Fingerprint(digest(&one.by)?));
-        Ok::<_, CodecError>(Session { key, by, until: Timestamp::from_nanos(one.until) })
-    };
     let invitation = |one: stored::Invitation| {
         digest(&one.code).map(|code| Invitation {
             code: CodeDigest(code),
             until: Timestamp::from_nanos(one.until),
         })
     };
-    Ok(Identity {
+    let mut read = Identity {
         id: ObjectId::parse(&identity.id)?,
         name: subject_from(&identity.name)?,
         groups: subjects_from(&identity.groups)?,
         logins: identity.logins.into_iter().map(login_from).collect::<Result<_, _>>()?,
-        sessions: identity.sessions.into_iter().map(session).collect::<Result<_, _>>()?,
+        tokens: identity.tokens.into_iter().map(trust::token_from).collect::<Result<_, _>>()?,
+        sessions: Vec::new(),
         invitation: identity.invitation.map(invitation).transpose()?,
         until: end_from(identity.until),
         is_suspended: identity.is_suspended,
-    })
+    };
+    let sessions = identity.sessions.iter().map(|one| session_from(&read, one));
+    read.sessions = sessions.collect::<Result<_, _>>()?;
+    Ok(read)
+}
+
+/// A login by JWT may be long, and have thousands of sessions: they name it by its place.
+pub(super) fn session_to(identity: &Identity, session: &Session) -> stored::Session {
+    let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
+    let groups = session.groups.iter().map(ToString::to_string).collect();
+    let mut stored = stored::Session { key, until, groups, ..stored::Session::default() };
+    let place = |at: Option<usize>| at.and_then(|at| u32::try_from(at).ok());
+    match &session.by {
+        Voucher::SshKey(key) => stored.by = key.0.to_vec(),
+        Voucher::Jwt(by) => {
+            let is_it = |login: &Login| matches!(login, Login::Jwt(own) if own == by);
+            stored.jwt = place(identity.logins.iter().position(is_it));
+        }
+        Voucher::Token(by) => {
+            stored.token = place(identity.tokens.iter().position(|one| one.digest == *by))
+        }
+    }
+    stored
+}
+
+pub(super) fn session_from(
+    identity: &Identity,
+    session: &stored::Session,
+) -> Result<Session, CodecError> {
+    let place = |at: u32| usize::try_from(at).unwrap_or(usize::MAX);
+    let login = session.jwt.and_then(|at| identity.logins.iter().nth(place(at)));
+    let by = match (login, session.token.and_then(|at| identity.tokens.get(place(at)))) {
+        (Some(Login::Jwt(login)), _) => Voucher::Jwt(login.clone()),
+        (_, Some(token)) => Voucher::Token(token.digest),
+        _ => Voucher::SshKey(Fingerprint(digest(&session.by)?)),
+    };
+    let (key, until) = (key_from(&session.key)?, Timestamp::from_nanos(session.until));
+    Ok(Session { key, by, until, groups: subjects_from(&session.groups)? })
 }
 
 fn login_to(login: &Login) -> stored::Login {
-    let way = match *login {
+    let way = match login {
         Login::SshKey(key) => login::Way::SshKey(key.0.to_vec()),
         Login::User(node, uid) => {
-            login::Way::User(stored::LocalUser { node: node.to_string(), uid })
+            login::Way::User(stored::LocalUser { node: node.to_string(), uid: *uid })
         }
+        Login::Jwt(login) => login::Way::Jwt(login.to_string()),
     };
     stored::Login { way: Some(way) }
 }
@@ -161,6 +220,7 @@ fn login_from(login: stored::Login) -> Result<Login, CodecError> {
     Ok(match login.way.ok_or(CodecError::UnknownAction)? {
         login::Way::SshKey(key) => Login::SshKey(Fingerprint(digest(&key)?)),
         login::Way::User(user) => Login::User(NodeId::parse(&user.node)?, user.uid),
+        login::Way::Jwt(login) => Login::Jwt(trust::login_from(&login)?),
     })
 }
 
@@ -214,7 +274,9 @@ pub(super) fn subject_from(name: &str) -> Result<SubjectName, CodecError> {
     SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
 }
 
-fn subjects_from<T: FromIterator<SubjectName>>(names: &[String]) -> Result<T, CodecError> {
+pub(super) fn subjects_from<T: FromIterator<SubjectName>>(
+    names: &[String],
+) -> Result<T, CodecError> {
     names.iter().map(|name| subject_from(name)).collect()
 }
 
@@ -222,7 +284,7 @@ pub(super) fn key_from(bytes: &[u8]) -> Result<KeyDigest, CodecError> {
     digest(bytes).map(KeyDigest::from_bytes)
 }
 
-fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
+pub(super) fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
     bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })
 }
 

@@ -137,6 +137,8 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
         Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
         Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
         Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
+        Record::Issuer(one) => state.policy().put_issuer(super::trust::issuer_from(one)?),
+        Record::ProgramSession(one) => super::trust::restore_session(state.policy(), one)?,
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
     Ok(())

@@ -1,0 +1,301 @@
+//! A login by JWT: an issuer, and claims with the exact values that they must have. There are no patterns.
+//!
+//! Its text is `jwt ISSUER CLAIM=VALUE ...`, with `%XX` for a byte that is a blank, `%`, `#`, a quote, or not printable ASCII.
+
+use std::fmt::{self, Write as _};
+use std::sync::Arc;
+
+use pki::jwt::Claims;
+
+use super::issuer::IssuerKind;
+use super::names::{IssuerName, IssuerNameError};
+use super::refusal::{AccessRefusal, RefusalKind};
+use crate::limits::{CLAIM_BYTES_MAX, LOGIN_CLAIMS_MAX};
+
+/// Claims that name one repository, project or subject for good. Each login has one, and is found by it.
+const ID_CLAIMS: [&str; 3] = ["repository_id", "project_id", "sub"];
+/// Checked of every token, or different in each.
+const OWN_CLAIMS: [&str; 7] = ["iss", "aud", "exp", "iat", "nbf", "jti", "nonce"];
+const ACCOUNT_UID: &str = "/kubernetes.io/serviceaccount/uid";
+
+/// Whose JWTs log an identity in.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct JwtLogin {
+    issuer: IssuerName,
+    /// Invariant: an ID claim first, then by name; no name twice.
+    claims: Arc<[(String, String)]>,
+}
+
+/// Words that are no login by JWT.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JwtLoginError {
+    #[error("expected a login such as 'jwt github repository_id=456789 environment=production'")]
+    Form,
+    #[error(transparent)]
+    Issuer(#[from] IssuerNameError),
+    #[error(
+        "expected each claim as NAME=VALUE, with at most {CLAIM_BYTES_MAX} bytes for each of the two, and '%25' for a '%'"
+    )]
+    Claim,
+    #[error("a login names at most {LOGIN_CLAIMS_MAX} claims, and each of them once")]
+    Count,
+    #[error("claims are compared exactly, so '*' is no pattern: add one login for each value")]
+    Pattern,
+    #[error("leave out the claim '{0}': it is checked for every JWT, or differs in each")]
+    Own(&'static str),
+    #[error(
+        "a login needs a claim that cannot pass to somebody else: repository_id for GitHub, project_id for GitLab, sub for all others"
+    )]
+    NoId,
+}
+
+impl JwtLogin {
+    /// Takes `jwt ISSUER CLAIM=VALUE ...`.
+    pub fn parse(text: &str) -> Result<Self, JwtLoginError> {
+        let mut words = text.split_ascii_whitespace();
+        let (Some("jwt"), Some(issuer)) = (words.next(), words.next()) else {
+            return Err(JwtLoginError::Form);
+        };
+        Self::parse_claims(IssuerName::parse(issuer)?, words)
+    }
+
+    /// Takes each `CLAIM=VALUE` by itself.
+    pub fn parse_claims<'a>(
+        issuer: IssuerName,
+        words: impl Iterator<Item = &'a str>,
+    ) -> Result<Self, JwtLoginError> {
+        let claim = |word: &str| {
+            let (name, value) = word.split_once('=')?;
+            Some((unescaped(name)?, unescaped(value)?))
+        };
+        let claims = words.take(LOGIN_CLAIMS_MAX.saturating_add(1)).map(claim);
+        Self::new(issuer, claims.collect::<Option<_>>().ok_or(JwtLoginError::Claim)?)
+    }
+
+    /// The login of one subject of an issuer.
+    pub fn of_subject(issuer: IssuerName, subject: &str) -> Result<Self, JwtLoginError> {
+        Self::new(issuer, vec![("sub".to_owned(), subject.to_owned())])
+    }
+
+    fn new(issuer: IssuerName, mut claims: Vec<(String, String)>) -> Result<Self, JwtLoginError> {
+        let rank = |name: &str| ID_CLAIMS.iter().position(|id| *id == name).unwrap_or(usize::MAX);
+        claims.sort_by_key(|(name, _)| (rank(name), name.clone()));
+        let has = |wanted: &&str| claims.iter().any(|(name, _)| name == wanted);
+        let fits = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len());
+        if claims.len() > LOGIN_CLAIMS_MAX || !claims.is_sorted_by(|one, next| one.0 != next.0) {
+            Err(JwtLoginError::Count)
+        } else if !claims.iter().all(|(name, value)| fits(name) && fits(value)) {
+            Err(JwtLoginError::Claim)
+        } else if claims.iter().any(|(_, value)| value.contains('*')) {
+            Err(JwtLoginError::Pattern)
+        } else if let Some(own) = OWN_CLAIMS.into_iter().find(has) {
+            Err(JwtLoginError::Own(own))
+        } else if !ID_CLAIMS.iter().any(has) {
+            Err(JwtLoginError::NoId)
+        } else {
+            Ok(Self { issuer, claims: claims.into() })
+        }
+    }
+
+    /// Who has to sign.
+    pub fn issuer(&self) -> &IssuerName {
+        &self.issuer
+    }
+
+    /// Whether a token has each of these claims with its value.
+    pub fn is_met_by(&self, claims: &Claims<'_>) -> bool {
+        self.claims
+            .iter()
+            .all(|(name, value)| claims.text(name).is_some_and(|said| said == **value))
+    }
+
+    /// For each ID claim of a token, the least login that has it: all others with it follow that one in order.
+    pub(super) fn least_for(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
+        let least = |name: &str| {
+            let claim = (name.to_owned(), claims.text(name)?.into_owned());
+            Some(Self { issuer: issuer.clone(), claims: [claim].into() })
+        };
+        ID_CLAIMS.into_iter().filter_map(least).collect()
+    }
+
+    pub(super) fn has_id_of(&self, other: &Self) -> bool {
+        self.issuer == other.issuer && self.claims.first() == other.claims.first()
+    }
+
+    /// Refuses claims that let in more than they seem to, at an issuer of this kind.
+    pub(super) fn require_safe(&self, kind: IssuerKind) -> Result<(), AccessRefusal> {
+        let rules = self.rules(kind).into_iter();
+        let broken = rules.filter(|(holds, _)| !holds).map(|(_, why)| why).next();
+        broken.map_or(Ok(()), |why| Err(RefusalKind::Invalid.because(why)))
+    }
+
+    fn rules(&self, kind: IssuerKind) -> Vec<(bool, &'static str)> {
+        let value = |wanted: &str| {
+            self.claims.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+        };
+        let (has, is_true) = (|name| value(name).is_some(), |name| value(name) == Some("true"));
+        let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
+        match kind {
+            IssuerKind::GitHub => vec![
+                (
+                    is_number("repository_id"),
+                    "a login from GitHub needs repository_id=NUMBER, because a name can pass to somebody else. To find it: gh api repos/OWNER/REPO --jq .id",
+                ),
+                (
+                    !has("sub"),
+                    "leave out 'sub': GitHub has several forms of it, and owners can change it",
+                ),
+                (
+                    has("environment") || has("ref") && has("event_name"),
+                    "a login from GitHub needs environment=NAME, or both ref=refs/heads/BRANCH and event_name=push: otherwise other branches, or pull requests, could log in",
+                ),
+            ],
+            IssuerKind::GitLab => vec![
+                (
+                    is_number("project_id"),
+                    "a login from GitLab needs project_id=NUMBER, because a path can pass to somebody else. It is under Settings > General",
+                ),
+                (
+                    is_true("ref_protected"),
+                    "a login from GitLab needs ref_protected=true: otherwise everybody who may push a branch could log in",
+                ),
+                (
+                    has("ref_path") || has("environment") && is_true("environment_protected"),
+                    "a login from GitLab needs ref_path=refs/heads/BRANCH, or both environment=NAME and environment_protected=true",
+                ),
+            ],
+            IssuerKind::Kubernetes => vec![
+                (
+                    value("sub").is_some_and(|sub| sub.starts_with("system:serviceaccount:")),
+                    "a login from Kubernetes needs sub=system:serviceaccount:NAMESPACE:NAME",
+                ),
+                (
+                    has(ACCOUNT_UID),
+                    "a login from Kubernetes needs /kubernetes.io/serviceaccount/uid=UID, because a name can be used again. To find it: kubectl get serviceaccount NAME -o jsonpath={.metadata.uid}",
+                ),
+            ],
+            IssuerKind::Jwt => vec![(has("sub"), "a login from this issuer needs sub=SUBJECT")],
+            IssuerKind::Oidc => vec![(
+                has("sub") && self.claims.len() == 1,
+                "a person is known by sub=SUBJECT alone: names and e-mail addresses can change hands",
+            )],
+        }
+    }
+}
+
+impl IssuerKind {
+    /// The claims that logins are made of, to be shown when a token fits none.
+    pub(super) fn telling_claims(self) -> &'static [&'static str] {
+        match self {
+            Self::GitHub => {
+                &["repository_id", "environment", "ref", "event_name", "job_workflow_ref"]
+            }
+            Self::GitLab => {
+                &["project_id", "ref_protected", "ref_path", "environment", "environment_protected"]
+            }
+            Self::Kubernetes => &["sub", ACCOUNT_UID],
+            Self::Jwt | Self::Oidc => &["sub"],
+        }
+    }
+}
+
+fn unescaped(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2).filter(|(two, _)| !two.starts_with('+'))?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+fn write_escaped(out: &mut fmt::Formatter<'_>, text: &str, also: &[u8]) -> fmt::Result {
+    text.bytes().try_for_each(|byte| {
+        if byte.is_ascii_graphic() && !b"%#'\"".contains(&byte) && !also.contains(&byte) {
+            out.write_char(char::from(byte))
+        } else {
+            write!(out, "%{byte:02X}")
+        }
+    })
+}
+
+impl fmt::Display for JwtLogin {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "jwt {}", self.issuer)?;
+        self.claims.iter().try_for_each(|(name, value)| {
+            out.write_char(' ')?;
+            write_escaped(out, name, b"=")?;
+            out.write_char('=')?;
+            write_escaped(out, value, b"")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_has_one_text_and_reads_as_it_is_written() {
+        for (typed, shown) in [
+            ("jwt GitHub  ref=a=b repository_id=1 a=B", "jwt github repository_id=1 a=B ref=a=b"),
+            ("jwt k a%3db=%23%20%25 sub=\u{e4}'", "jwt k sub=%C3%A4%27 a%3Db=%23%20%25"),
+        ] {
+            let login = JwtLogin::parse(typed).unwrap();
+            assert_eq!((login.to_string().as_str(), JwtLogin::parse(shown)), (shown, Ok(login)));
+        }
+    }
+
+    #[test]
+    fn what_is_no_exact_claim_of_somebody_is_refused() {
+        let long = format!("jwt a sub={}", "x".repeat(CLAIM_BYTES_MAX + 1));
+        for (text, expected) in [
+            ("github sub=1", JwtLoginError::Form),
+            ("jwt local sub=1", IssuerNameError.into()),
+            ("jwt a sub", JwtLoginError::Claim),
+            ("jwt a sub=", JwtLoginError::Claim),
+            ("jwt a sub=5%", JwtLoginError::Claim),
+            (&long, JwtLoginError::Claim),
+            ("jwt a sub=1 sub=2", JwtLoginError::Count),
+            ("jwt a sub=1 a=1 b=1 c=1 d=1 e=1 f=1 g=1 h=1", JwtLoginError::Count),
+            ("jwt a sub=1 ref=refs/tags/*", JwtLoginError::Pattern),
+            ("jwt a aud=coffer:1", JwtLoginError::Own("aud")),
+            ("jwt a", JwtLoginError::NoId),
+            ("jwt a repository=shop/web", JwtLoginError::NoId),
+            ("jwt a job_project_id=1 ref_protected=true", JwtLoginError::NoId),
+            ("jwt a email=a@example.com", JwtLoginError::NoId),
+        ] {
+            assert_eq!(JwtLogin::parse(text), Err(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn claims_that_let_in_more_than_they_seem_to_are_refused() {
+        use IssuerKind::{GitHub, GitLab, Jwt, Kubernetes, Oidc};
+        let protected = "project_id=1 ref_protected=true";
+        for (kind, claims, is_safe) in [
+            (GitHub, "repository_id=1 environment=e", true),
+            (GitHub, "repository_id=1 ref=r event_name=push job_workflow_ref=w", true),
+            (GitHub, "repository_id=1", false),
+            (GitHub, "repository_id=1 ref=r", false),
+            (GitHub, "repository_id=shop/web environment=e", false),
+            (GitHub, "repository_id=1 environment=e sub=repo:a/b", false),
+            (GitLab, &format!("{protected} ref_path=r"), true),
+            (GitLab, &format!("{protected} environment=e environment_protected=true"), true),
+            (GitLab, &format!("{protected} environment=e"), false),
+            (GitLab, "project_id=1 ref_protected=false ref_path=r", false),
+            (GitLab, "sub=s job_project_id=1 ref_protected=true ref_path=r", false),
+            (Kubernetes, &format!("sub=system:serviceaccount:a:b {ACCOUNT_UID}=u"), true),
+            (Kubernetes, &format!("sub=b {ACCOUNT_UID}=u"), false),
+            (Kubernetes, "sub=system:serviceaccount:a:b", false),
+            (Jwt, "sub=s a=b", true),
+            (Jwt, "project_id=1", false),
+            (Oidc, "sub=s", true),
+            (Oidc, "sub=s email=a@example.com", false),
+        ] {
+            let login = JwtLogin::parse(&format!("jwt a {claims}")).unwrap();
+            assert_eq!(login.require_safe(kind).is_ok(), is_safe, "{kind} {claims}");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The sessions of pipelines and other programs. One identity may have thousands, so they are not kept with it as those of people
+//! are, and they take none of their room. A login is never refused for room: the identity with the most sessions loses its oldest.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use pki::public::KeyDigest;
+
+use super::identity::Session;
+use super::names::SubjectName;
+use crate::time::Timestamp;
+
+/// More than one, so that those that have ended go faster than new ones come.
+const DROPPED_WITH_EACH_LOGIN: usize = 4;
+
+type Ends = OrdSet<(Timestamp, KeyDigest)>;
+
+/// Invariant: all four have the same sessions, and no identity has none.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct ProgramSessions {
+    by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
+    by_end: Ends,
+    by_identity: OrdMap<SubjectName, Ends>,
+    by_count: OrdSet<(usize, SubjectName)>,
+}
+
+impl ProgramSessions {
+    /// A session, and whose it is. It may have ended.
+    pub(super) fn find(&self, key: &KeyDigest) -> Option<&(SubjectName, Session)> {
+        self.by_key.get(key).map(Arc::as_ref)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &(SubjectName, Session)> {
+        self.by_key.values().map(Arc::as_ref)
+    }
+
+    pub(super) fn count_of(&self, name: &SubjectName, now: Timestamp) -> usize {
+        let own = self.by_identity.get(name).into_iter().flatten();
+        own.filter(|(until, _)| now < *until).count()
+    }
+
+    /// Leaves fewer than `max`.
+    pub(super) fn make_room(&mut self, max: usize, now: Timestamp) {
+        let ended = self.by_end.iter().take_while(|(until, _)| *until <= now);
+        for (_, key) in ended.take(DROPPED_WITH_EACH_LOGIN).copied().collect::<Vec<_>>() {
+            self.remove(&key);
+        }
+        let most = self.by_count.get_max().filter(|_| self.by_key.len() >= max);
+        let oldest = most.and_then(|(_, name)| self.by_identity.get(name)?.get_min());
+        if let Some((_, key)) = oldest.copied() {
+            self.remove(&key);
+        }
+    }
+
+    pub(super) fn insert(&mut self, name: SubjectName, session: Session) {
+        self.remove(&session.key);
+        let end = (session.until, session.key);
+        self.by_end.insert(end);
+        self.change_own(&name, |own| own.insert(end));
+        self.by_key.insert(session.key, Arc::new((name, session)));
+    }
+
+    pub(super) fn remove(&mut self, key: &KeyDigest) {
+        let Some(removed) = self.by_key.remove(key) else { return };
+        let end = (removed.1.until, *key);
+        self.by_end.remove(&end);
+        self.change_own(&removed.0, |own| own.remove(&end));
+    }
+
+    /// Removes those of an identity that `is_meant`.
+    pub(super) fn remove_of(&mut self, name: &SubjectName, is_meant: impl Fn(&Session) -> bool) {
+        for (_, key) in self.by_identity.get(name).cloned().unwrap_or_default() {
+            if self.find(&key).is_some_and(|(_, session)| is_meant(session)) {
+                self.remove(&key);
+            }
+        }
+    }
+
+    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut Ends) -> T) {
+        let mut own = self.by_identity.remove(name).unwrap_or_default();
+        self.by_count.remove(&(own.len(), name.clone()));
+        change(&mut own);
+        if !own.is_empty() {
+            self.by_count.insert((own.len(), name.clone()));
+            self.by_identity.insert(name.clone(), own);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::{TokenDigest, Voucher};
+
+    #[test]
+    fn when_all_room_is_taken_the_identity_with_the_most_sessions_loses_its_oldest() {
+        let [quiet, busy] = ["quiet", "busy"].map(|name| SubjectName::parse(name).unwrap());
+        let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
+        let mut log_in = |name: &SubjectName, n: u8, now| {
+            let until = Timestamp::from_nanos(100 + u64::from(n));
+            sessions.make_room(4, Timestamp::from_nanos(now));
+            let session = Session::new(key(n), Voucher::Token(TokenDigest([0; 32])), until);
+            sessions.insert(name.clone(), session);
+            sessions.all().map(|(_, session)| session.key.bytes()[0]).collect::<Vec<_>>()
+        };
+        log_in(&quiet, 0, 0);
+        assert_eq!((1..20).map(|n| log_in(&busy, n, 0)).last().unwrap(), [0, 17, 18, 19]);
+        assert_eq!(log_in(&quiet, 20, 0), [0, 18, 19, 20]);
+        assert_eq!(log_in(&busy, 21, 118), [19, 20, 21], "those that have ended go first");
+        for name in [quiet, busy] {
+            sessions.remove_of(&name, |_| true);
+        }
+        assert_eq!(sessions, ProgramSessions::default());
+    }
+}

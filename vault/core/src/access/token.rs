@@ -1,0 +1,114 @@
+//! What a cluster keeps of the tokens of programs, and the networks that they may come from.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use crate::time::Timestamp;
+
+/// A program's way to log in, if it has no other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    pub digest: TokenDigest,
+    pub until: Timestamp,
+    /// For the login and its sessions. None means anywhere.
+    pub from: Vec<Network>,
+    /// The first login on the last day that had one.
+    pub used_at: Option<Timestamp>,
+}
+
+/// SHA-256 of a token. It is shown as its ID: the first 12 hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TokenDigest(pub [u8; 32]);
+
+/// Addresses with a common prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network {
+    first: IpAddr,
+    prefix_bits: u32,
+}
+
+/// Text that names no network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected an address, or a network by its first address, such as 10.0.0.0/8")]
+pub struct NetworkError;
+
+impl Token {
+    /// Whether it may be used from an address.
+    pub fn allows(&self, address: IpAddr) -> bool {
+        self.from.is_empty() || self.from.iter().any(|network| network.contains(address))
+    }
+}
+
+impl Network {
+    /// Takes `10.0.0.0/8`, `fd00::/8`, or one address.
+    pub fn parse(text: &str) -> Result<Self, NetworkError> {
+        let (first, bits) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
+        let first = first.parse::<IpAddr>().map_err(|_| NetworkError)?.to_canonical();
+        let all_bits = if first.is_ipv4() { 32 } else { 128 };
+        let prefix_bits = bits.map_or(Ok(all_bits), str::parse).map_err(|_| NetworkError)?;
+        let is_first = left_aligned(first).unbounded_shl(prefix_bits) == 0;
+        (is_first && prefix_bits <= all_bits)
+            .then_some(Self { first, prefix_bits })
+            .ok_or(NetworkError)
+    }
+
+    /// Whether an address is in it.
+    pub fn contains(self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        let same_bits = (left_aligned(address) ^ left_aligned(self.first)).leading_zeros();
+        address.is_ipv4() == self.first.is_ipv4() && same_bits >= self.prefix_bits
+    }
+}
+
+fn left_aligned(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()).unbounded_shl(96),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.first, self.prefix_bits)
+    }
+}
+
+impl fmt::Display for TokenDigest {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().take(6).try_for_each(|byte| write!(out, "{byte:02x}"))
+    }
+}
+
+/// As the audit keeps it.
+impl fmt::Display for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "token {} until {}", self.digest, self.until.to_second())?;
+        self.from.iter().try_for_each(|network| write!(out, " from {network}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_network_has_the_addresses_with_its_prefix() {
+        for (network, address, expected) in [
+            ("10.0.0.0/8", "10.255.0.1", true),
+            ("10.0.0.0/8", "::ffff:10.0.0.1", true),
+            ("10.0.0.0/8", "11.0.0.0", false),
+            ("10.0.0.0/8", "a00::1", false),
+            ("10.0.0.1", "10.0.0.1", true),
+            ("10.0.0.1", "10.0.0.0", false),
+            ("0.0.0.0/0", "192.0.2.1", true),
+            ("fd00::1", "fd00::2", false),
+            ("fd00::/8", "fdff::2", true),
+        ] {
+            let contains = Network::parse(network).unwrap().contains(address.parse().unwrap());
+            assert_eq!(contains, expected, "{address} in {network}");
+        }
+        for wrong in ["", "10.0.0.1/8", "10.0.0.0/33", "10.0.0.0/", "::/129", "host"] {
+            assert_eq!(Network::parse(wrong), Err(NetworkError), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! Issuers, JWTs and tokens in the policy: what changes them, and whom a JWT or a token logs in as. A manager has verified the JWT
+//! before; whose it is, is decided again where the login is applied.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pki::jwt::{Claims, quoted};
+use pki::public::KeyDigest;
+
+use super::identity::{CodeDigest, Identity, Login, Session, Voucher};
+use super::issuer::{Issuer, OidcClient};
+use super::jwt_login::JwtLogin;
+use super::names::{IssuerName, SubjectName};
+use super::policy::{Credential, Policy};
+use super::refusal::{AccessRefusal, RefusalKind};
+use super::step::Step;
+use super::token::{Token, TokenDigest};
+use crate::attribution::{Attribution, Note};
+use crate::id::ObjectId;
+use crate::limits::{
+    ACCESS_TOKEN_NS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX, IDENTITY_TOKENS_MAX, ISSUERS_MAX,
+    PROGRAM_SESSION_NS, PROGRAM_SESSIONS_MAX, TOKEN_NETWORKS_MAX,
+};
+use crate::time::Timestamp;
+
+/// Of identities, groups or claims, a refusal names so many.
+const NAMED_MAX: usize = 10;
+const DAY_SECS: u64 = 86_400;
+
+/// A JWT that a manager has verified, and the key that it is to make a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JwtEntry {
+    pub session: KeyDigest,
+    /// The one that it meets.
+    pub login: JwtLogin,
+    /// For a person: the groups that it tells, as far as they are bound.
+    pub groups: Vec<SubjectName>,
+    /// For a person: the invitation that ties the subject to an identity.
+    pub code: Option<CodeDigest>,
+    /// For a person who is let in by a group: the identity that is created, if there is none.
+    pub newcomer: Option<(SubjectName, ObjectId)>,
+    /// Its `iss`, `sub` and `jti`, for the audit.
+    pub note: Note,
+}
+
+/// What comes with a JWT.
+pub struct JwtRequest<'a> {
+    pub session: KeyDigest,
+    /// The identity that is meant, if the JWT fits several.
+    pub wanted: Option<&'a SubjectName>,
+    pub code: Option<CodeDigest>,
+    /// For an identity that is new.
+    pub id: ObjectId,
+}
+
+impl Policy {
+    pub(super) fn set_issuer(&mut self, issuer: &Arc<Issuer>) -> Result<(), AccessRefusal> {
+        issuer.require_whole()?;
+        let name = &issuer.name;
+        match self.issuer(name) {
+            None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
+            Some(known) if (known.kind, &known.url) == (issuer.kind, &issuer.url) => {}
+            // Claims mean something at one issuer alone.
+            Some(_) if self.subjects_of_issuer(name).is_empty() => {}
+            Some(_) => {
+                return Err(RefusalKind::Invalid.because(format!(
+                    "the issuer {name} is in use, so its kind and URL cannot change: add the new one under another name"
+                )));
+            }
+        }
+        self.put_issuer(Arc::clone(issuer));
+        Ok(())
+    }
+
+    /// With `force` its logins go with it, their sessions, and the bindings of its groups.
+    pub(super) fn remove_issuer(
+        &mut self,
+        name: &IssuerName,
+        force: bool,
+    ) -> Result<(), AccessRefusal> {
+        self.issuer(name).ok_or_else(|| no_issuer(name))?;
+        let subjects = self.subjects_of_issuer(name);
+        if !force && !subjects.is_empty() {
+            return Err(RefusalKind::Invalid.because(format!(
+                "the issuer {name} is used by {}. With --force their logins by it end for good",
+                listed(subjects.iter())
+            )));
+        }
+        let is_by_it = |session: &Session| session.by.issuer() == Some(name);
+        for subject in subjects {
+            let Some(known) = self.identity(subject.as_str()) else {
+                self.retain_bindings(&subject, |_| false);
+                continue;
+            };
+            let mut identity = Identity::clone(known);
+            identity.logins.retain(|login| login.issuer() != Some(name));
+            identity.sessions.retain(|session| !is_by_it(session));
+            self.programs.remove_of(&subject, is_by_it);
+            self.put_identity(identity);
+        }
+        self.issuers.remove(name);
+        Ok(())
+    }
+
+    /// Whom an issuer can act as: the identities with a login by it, and its groups that are bound.
+    pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
+        let has_login =
+            |one: &&Arc<Identity>| one.logins.iter().any(|it| it.issuer() == Some(name));
+        let identities = self.identities().filter(has_login).map(|one| &one.name);
+        let groups = self.told_groups().filter(|group| group.issuer() == Some(name.as_str()));
+        identities.chain(groups).cloned().collect()
+    }
+
+    /// Refuses a login that its issuer's kind makes unsafe. A preset is added by its first login.
+    pub(super) fn admit_login(&mut self, login: &JwtLogin) -> Result<(), AccessRefusal> {
+        let name = login.issuer();
+        if let Some(preset) = Issuer::preset(name).filter(|_| self.issuer(name).is_none()) {
+            self.set_issuer(&Arc::new(preset))?;
+        }
+        login.require_safe(self.issuer(name).ok_or_else(|| no_issuer(name))?.kind)
+    }
+
+    /// A token is never a person's: it would outlive the person's key or account.
+    pub(super) fn require_no_person_with_token(&self, one: &Identity) -> Result<(), AccessRefusal> {
+        let is_personal = |login: &Login| login.issuer().is_none_or(|it| self.is_for_people(it));
+        if one.tokens.is_empty() || one.invitation.is_none() && !one.logins.iter().any(is_personal)
+        {
+            return Ok(());
+        }
+        Err(RefusalKind::Invalid.because(format!(
+            "tokens are for programs: {} cannot have both a token and a person's login or invitation. Use another name",
+            one.name
+        )))
+    }
+
+    pub(super) fn is_for_people(&self, issuer: &IssuerName) -> bool {
+        self.issuer(issuer).is_some_and(|issuer| issuer.client.is_some())
+    }
+
+    /// What a JWT of this issuer is to log in as. A refusal tells its sender what the token says, and nothing of the policy.
+    pub fn entry_for(
+        &self,
+        issuer: &Issuer,
+        claims: &Claims<'_>,
+        request: &JwtRequest<'_>,
+        now: Timestamp,
+    ) -> Result<JwtEntry, AccessRefusal> {
+        let (session, note) = (request.session, note_of(claims));
+        let (groups, code, newcomer) = (Vec::new(), None, None);
+        let Some(client) = &issuer.client else {
+            let login = self.login_met_by(issuer, claims, request.wanted)?;
+            return Ok(JwtEntry { session, login, groups, code, newcomer, note });
+        };
+        let login =
+            JwtLogin::of_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
+        let login =
+            login.map_err(|_| RefusalKind::Denied.because("the ID token has no usable 'sub'"))?;
+        let is_bound = |group: &SubjectName| self.is_bound(group, now);
+        let groups: BTreeSet<_> = groups_of(issuer, client, claims).filter(is_bound).collect();
+        let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
+        let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
+        if !is_known && request.code.is_none() && groups.is_empty() {
+            return Err(RefusalKind::Denied.because(format!(
+                "you are not known here, and none of your groups has a role. Ask for an invitation, or for a role for a group. The provider says: {}, groups: {}",
+                told(claims, &["sub"]),
+                listed(groups_of(issuer, client, claims))
+            )));
+        }
+        let hint = claims.text("preferred_username").unwrap_or_default();
+        let newcomer = (!is_known && request.code.is_none())
+            .then(|| (SubjectName::of_newcomer(&issuer.name, &hint, request.id), request.id));
+        Ok(JwtEntry { session, login, groups, code: request.code, newcomer, note })
+    }
+
+    fn is_bound(&self, group: &SubjectName, now: Timestamp) -> bool {
+        self.bindings_of(group.as_str()).iter().any(|one| now < one.until)
+    }
+
+    fn login_met_by(
+        &self,
+        issuer: &Issuer,
+        claims: &Claims<'_>,
+        wanted: Option<&SubjectName>,
+    ) -> Result<JwtLogin, AccessRefusal> {
+        let least = JwtLogin::least_for(&issuer.name, claims);
+        let met = least.iter().flat_map(|least| self.logins_with_id_of(least));
+        let met = met
+            .filter(|(login, name)| wanted.is_none_or(|it| it == *name) && login.is_met_by(claims));
+        let met: Vec<_> = met.collect();
+        let names: BTreeSet<_> = met.iter().map(|(_, name)| *name).collect();
+        match met.first() {
+            Some((login, _)) if names.len() == 1 => Ok((*login).clone()),
+            Some(_) => Err(RefusalKind::Denied.because(format!(
+                "this JWT fits several identities: {}. Choose one with --as",
+                listed(names.into_iter())
+            ))),
+            None => Err(RefusalKind::Denied.because(format!(
+                "this JWT of {} fits no login{}: it has {}. Compare that with: coffer access inspect {}",
+                issuer.name,
+                wanted.map(|name| format!(" of {name}")).unwrap_or_default(),
+                told(claims, issuer.kind.telling_claims()),
+                wanted.map_or("NAME", SubjectName::as_str),
+            ))),
+        }
+    }
+
+    /// Whom a JWT logs in as: who was invited with its code, or else whose login it meets, or else a newcomer.
+    pub fn who_enters(
+        &self,
+        entry: &JwtEntry,
+        now: Timestamp,
+    ) -> Result<Arc<Identity>, AccessRefusal> {
+        let own = || self.owner(&Credential::Login(Login::Jwt(entry.login.clone())));
+        match (self.invited(entry.code, now).or_else(own), &entry.newcomer) {
+            (Some(identity), _) if identity.is_active(now) => Ok(Arc::clone(identity)),
+            (Some(identity), _) => Err(identity.inactive()),
+            (None, Some((name, id)))
+                if !self.has_subject(name)
+                    && entry.groups.iter().any(|it| self.is_bound(it, now)) =>
+            {
+                // The rest of the room is for those who are invited.
+                let room = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
+                AccessRefusal::require_room(self.identities().len(), room, "identities")?;
+                Ok(Arc::new(Identity::new(*id, name.clone())))
+            }
+            (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
+            (None, _) => Err(RefusalKind::Denied.because("this login was removed just now")),
+        }
+    }
+
+    /// Of a step that logs in: as whom, if as anybody, by which session, and what its JWT said.
+    pub(crate) fn attribute_login(&self, step: &Step, now: Timestamp) -> Option<Attribution> {
+        let mut note = Note::NONE;
+        let (name, key, by) = if let Step::Login { session, by, code } = step {
+            let name = self.who_logs_in(*by, *code, now).map(|one| one.name.clone());
+            (name, *session, Voucher::SshKey(*by))
+        } else if let Step::TokenLogin { session, token, from } = step {
+            let name = self.who_has_token(*token, *from, now).map(|(one, _)| one.name.clone());
+            (name, *session, Voucher::Token(*token))
+        } else if let Step::JwtLogin(entry) = step {
+            let name = self.who_enters(entry, now).map(|one| one.name.clone());
+            note = entry.note.clone();
+            (name, entry.session, Voucher::Jwt(entry.login.clone()))
+        } else {
+            return None;
+        };
+        let identity = name.map(|name| name.to_string()).unwrap_or_default();
+        let login = Session::new(key, by, now).to_string();
+        Some(Attribution { identity, login, note, ..Attribution::default() })
+    }
+
+    pub(super) fn enter(&mut self, entry: &JwtEntry, now: Timestamp) -> Result<(), AccessRefusal> {
+        let JwtEntry { session: key, login, groups, code, .. } = entry;
+        self.issuer(login.issuer()).ok_or_else(|| no_issuer(login.issuer()))?;
+        let (key, by) = (*key, Voucher::Jwt(login.clone()));
+        if !self.is_for_people(login.issuer()) {
+            let identity = self.who_enters(entry, now)?;
+            return self.open_program_session(
+                &identity,
+                Session::new(key, by, identity.until),
+                now,
+            );
+        }
+        self.drop_ended_sessions(now);
+        let mut identity = Arc::unwrap_or_clone(self.who_enters(entry, now)?);
+        self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
+        let session = Session { groups: groups.clone(), ..Session::new(key, by, identity.until) };
+        self.open_session(identity, session, *code, now)
+    }
+
+    /// Whose a token is, if it may be used from there now.
+    pub fn who_has_token(
+        &self,
+        digest: TokenDigest,
+        from: IpAddr,
+        now: Timestamp,
+    ) -> Result<(&Arc<Identity>, &Token), AccessRefusal> {
+        let owner = self.owner(&Credential::Token(digest));
+        let denied =
+            |why: String| Err(RefusalKind::Denied.because(format!("the token {digest} {why}")));
+        match owner.and_then(|one| Some((one, one.token(digest)?))) {
+            None => denied("is not known here: it was removed, or is for another cluster".into()),
+            Some((_, token)) if !token.allows(from) => {
+                denied(format!("may not be used from {from}"))
+            }
+            Some((one, token)) if token.until <= now => denied(format!(
+                "expired at {}. An admin can make a new one: coffer access token create {}",
+                token.until.to_second(),
+                one.name
+            )),
+            Some((one, _)) if !one.is_active(now) => Err(one.inactive()),
+            Some(found) => Ok(found),
+        }
+    }
+
+    pub(super) fn enter_by_token(
+        &mut self,
+        key: KeyDigest,
+        (digest, from): (TokenDigest, IpAddr),
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let (identity, token) = self.who_has_token(digest, from, now)?;
+        let session = Session::new(key, Voucher::Token(digest), token.until.min(identity.until));
+        let is_noted =
+            token.used_at.is_some_and(|at| at.secs() / DAY_SECS == now.secs() / DAY_SECS);
+        let identity = Arc::clone(identity);
+        self.open_program_session(&identity, session, now)?;
+        if !is_noted {
+            let mut identity = Arc::unwrap_or_clone(identity);
+            let used = identity.tokens.iter_mut().filter(|token| token.digest == digest);
+            used.for_each(|token| token.used_at = Some(now));
+            self.put_identity(identity);
+        }
+        Ok(())
+    }
+
+    /// It ends by its own time, not by the JWT's: a job lasts longer than its token.
+    fn open_program_session(
+        &mut self,
+        identity: &Identity,
+        session: Session,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        self.require_new_key(&session.key)?;
+        self.programs.make_room(PROGRAM_SESSIONS_MAX, now);
+        let until = now.plus(PROGRAM_SESSION_NS).min(session.until);
+        self.programs.insert(identity.name.clone(), Session { until, ..session });
+        Ok(())
+    }
+
+    /// Those that have ended make room.
+    pub(super) fn add_token(
+        &mut self,
+        identity: &mut Identity,
+        token: &Token,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let invalid = |why: &str| Err(RefusalKind::Invalid.because(why));
+        if token.until <= now || token.until > now.plus(ACCESS_TOKEN_NS_MAX) {
+            return invalid("a token must end, in the future and within a year");
+        }
+        if token.from.len() > TOKEN_NETWORKS_MAX {
+            return invalid(&format!("a token names at most {TOKEN_NETWORKS_MAX} networks"));
+        }
+        if self.owner(&Credential::Token(token.digest)).is_some() {
+            return invalid("this token is there already");
+        }
+        for ended in identity.tokens.extract_if(.., |one| one.until <= now) {
+            self.programs.remove_of(&identity.name, |one| one.by == Voucher::Token(ended.digest));
+        }
+        if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
+            return Err(RefusalKind::Full.because(format!(
+                "{} has {IDENTITY_TOKENS_MAX} tokens already. Remove one first: see 'coffer access token ls'",
+                identity.name
+            )));
+        }
+        identity.tokens.push(token.clone());
+        Ok(())
+    }
+}
+
+fn groups_of<'a>(
+    issuer: &'a Issuer,
+    client: &OidcClient,
+    claims: &Claims<'a>,
+) -> impl Iterator<Item = SubjectName> + use<'a> {
+    let told = claims.texts(&client.groups_claim);
+    told.filter_map(|group| SubjectName::parse(&format!("{}:{group}", issuer.name)).ok())
+}
+
+/// What the audit keeps of a JWT. `sub` is the longest, and comes last: a note is cut.
+pub fn note_of(claims: &Claims<'_>) -> Note {
+    Note::new(&told(claims, &["iss", "jti", "sub"]))
+}
+
+/// Those of some claims that a token has.
+fn told(claims: &Claims<'_>, names: &[&str]) -> String {
+    let said = |name: &&str| Some(format!("{name}={}", quoted(&claims.text(name)?)));
+    names.iter().filter_map(said).collect::<Vec<_>>().join(" ")
+}
+
+fn listed(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
+    let first: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
+    match names.count() {
+        0 if first.is_empty() => "none".to_owned(),
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+fn no_issuer(name: &IssuerName) -> AccessRefusal {
+    RefusalKind::NotFound
+        .because(format!("there is no issuer {name}. See: coffer access issuer --help"))
+}
