@@ -246,9 +246,12 @@ impl Client {
         convert::key_status(answer.status)
     }
 
-    pub(crate) async fn key_status(&self) -> Result<KeyStatus, CallError> {
-        let answer = self.ask(self.swarm().key_status(v1::KeyStatusRequest {})).await?;
-        convert::key_status(answer.status)
+    /// How far the rotation of the data key is, at once and after each change.
+    pub(crate) async fn watch_keys(
+        &self,
+    ) -> Result<Answers<v1::KeyStatusResponse, KeyStatus>, CallError> {
+        let stream = self.ask(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
+        Ok(Answers::new(&self.host, stream, true, |answer| convert::key_status(answer.status)))
     }
 
     /// Sets autolock; gives the unlock key if it was not set before. A dry run says whether that would be refused.

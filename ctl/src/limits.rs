@@ -38,9 +38,6 @@ pub(crate) const CALL_DEADLINE: Duration = Duration::from_secs(30);
 /// Reading and checking the whole audit: some gigabytes at the pace of a slow disk.
 pub(crate) const VERIFY_DEADLINE: Duration = Duration::from_mins(10);
 
-/// Between two looks at how far a rotation of keys is: often enough for a person.
-pub(crate) const KEYS_POLL_EVERY: Duration = Duration::from_millis(200);
-
 /// How long events may stay out until those that are remembered are taken to be through: the stream
 /// itself does not say where the past ends.
 pub(crate) const EVENTS_QUIET: Duration = Duration::from_secs(2);

@@ -22,6 +22,7 @@ mod read_consistency;
 pub(crate) mod remote;
 mod request_error;
 mod strangers;
+mod watch;
 
 use std::future::pending;
 use std::sync::Arc;

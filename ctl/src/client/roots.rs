@@ -7,6 +7,7 @@ use tonic::Status;
 use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::Zeroize;
 
+use super::Answers;
 use super::CallError;
 use super::Channel;
 use super::Client;
@@ -61,16 +62,27 @@ impl Client {
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatus, CallError> {
-        let answer = self.ask(self.roots().status(v1::RootStatusRequest {})).await?;
-        Ok(RootStatus {
-            certificate: filled(answer.certificate, "the root's certificate")?,
-            rotation: answer.rotation.map(rotation),
-            away: answer.away.into_iter().map(named).collect(),
-            backup_at: Some(answer.backup_at).filter(|at| *at > 0),
-            external: answer.external,
-            bundle: filled(answer.bundle, "the bundle of roots")?,
-        })
+        status(self.ask(self.roots().status(v1::RootStatusRequest {})).await?)
     }
+
+    /// The same, at once and after each change.
+    pub(crate) async fn watch_root(
+        &self,
+    ) -> Result<Answers<v1::RootStatusResponse, RootStatus>, CallError> {
+        let stream = self.ask(self.roots().watch(v1::RootStatusRequest {})).await?;
+        Ok(Answers::new(&self.host, stream, true, status))
+    }
+}
+
+fn status(answer: v1::RootStatusResponse) -> Result<RootStatus, CallError> {
+    Ok(RootStatus {
+        certificate: filled(answer.certificate, "the root's certificate")?,
+        rotation: answer.rotation.map(rotation),
+        away: answer.away.into_iter().map(named).collect(),
+        backup_at: Some(answer.backup_at).filter(|at| *at > 0),
+        external: answer.external,
+        bundle: filled(answer.bundle, "the bundle of roots")?,
+    })
 }
 
 fn named(node: v1::RootNode) -> String {

@@ -61,6 +61,20 @@ impl Client {
         service(answer.service.ok_or_else(|| not_understood("the service is missing"))?)
     }
 
+    /// A service and its tasks, at once and after each change.
+    pub(crate) async fn watch_service(
+        &self,
+        id: &str,
+    ) -> Result<Answers<v1::ServiceAndTasks, (Service, Vec<Task>)>, CallError> {
+        let request = v1::InspectServiceRequest { reference: id.to_owned() };
+        let stream = self.ask(self.services().watch(request)).await?;
+        Ok(Answers::new(&self.host, stream, true, |both: v1::ServiceAndTasks| {
+            let tasks = both.tasks.into_iter().map(convert::task).collect::<Result<_, _>>()?;
+            let wire = both.service.ok_or_else(|| not_understood("the service is missing"))?;
+            Ok((service(wire)?, tasks))
+        }))
+    }
+
     /// The tasks of one service, the ended ones that are still kept included.
     pub(crate) async fn tasks(&self, service: &str) -> Result<Vec<Task>, CallError> {
         self.tasks_of(service.to_owned(), String::new()).await

@@ -57,6 +57,11 @@ impl<W, T> Answers<W, T> {
             Err(_) => Err(CallError::Silent { host: self.host.clone(), patience: self.patience }),
         }
     }
+
+    /// The next one of a watch, which the daemon never ends without an error.
+    pub(crate) async fn changed(&mut self) -> Result<T, CallError> {
+        self.next().await?.ok_or_else(|| super::not_understood("the changes end"))
+    }
 }
 
 impl Client {

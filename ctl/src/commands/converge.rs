@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use service_spec::Service;
 use tokio::time::Instant;
-use tokio::time::sleep;
+use tokio::time::timeout_at;
 use vault_core::service::Cause;
 use vault_core::service::Progress as Stage;
 use vault_core::service::RestartCondition;
@@ -16,7 +16,6 @@ use vault_core::service::RestartCondition;
 use crate::client::Client;
 use crate::commands::service::ServiceError;
 use crate::exit::Failure;
-use crate::limits::POLL_EVERY;
 use crate::objects::Task;
 use crate::objects::TaskState;
 use crate::out;
@@ -39,22 +38,30 @@ pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Resu
 
 async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
     let mut progress = Progress::default();
-    let mut since = None;
+    let mut since: Option<Instant> = None;
+    let mut changes = client.watch_service(service_id).await?;
+    let (mut service, mut tasks) = changes.changed().await?;
     loop {
-        let service = client.inspect_service(service_id).await?;
-        let tasks = client.tasks(service_id).await?;
         for line in progress.observe(&service, &tasks).into_iter().filter(|_| !quiet) {
             out::line(line)?;
         }
         if let Some(paused) = paused(&service) {
             return Err(paused.into());
         }
-        if !progress.is_complete {
-            since = None;
-        } else if since.get_or_insert_with(Instant::now).elapsed() >= watched_for(&service) {
-            break;
-        }
-        sleep(POLL_EVERY).await;
+        since = progress.is_complete.then(|| since.unwrap_or_else(Instant::now));
+        let stable_at = since.and_then(|since| since.checked_add(watched_for(&service)));
+        (service, tasks) = match stable_at {
+            None => changes.changed().await?,
+            Some(at) if at <= Instant::now() => break,
+            Some(at) => match timeout_at(at, changes.changed()).await {
+                Ok(changed) => changed?,
+                // Silence may be that of a manager that is cut off: the last word is asked for.
+                Err(_) => {
+                    changes = client.watch_service(service_id).await?;
+                    changes.changed().await?
+                }
+            },
+        };
     }
     if quiet {
         Ok(())

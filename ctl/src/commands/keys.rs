@@ -2,12 +2,9 @@
 //!
 //! Interrupted, it leaves the rotation alone: the daemon goes on without an onlooker.
 
-use tokio::time::sleep;
-
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::limits::KEYS_POLL_EVERY;
 use crate::objects::KeyStatus;
 use crate::out;
 use crate::signals::Signals;
@@ -35,7 +32,7 @@ pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
 
 /// Prints each line once.
 async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
-    let mut last = String::new();
+    let (mut last, mut changes) = (String::new(), client.watch_keys().await?);
     loop {
         let line = said(&status);
         if line != last {
@@ -45,8 +42,7 @@ async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
         if is_over(&status) {
             return Ok(());
         }
-        sleep(KEYS_POLL_EVERY).await;
-        status = client.key_status().await?;
+        status = changes.changed().await?;
     }
 }
 

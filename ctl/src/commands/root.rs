@@ -4,15 +4,12 @@
 
 use std::path::Path;
 
-use tokio::time::sleep;
-
 use crate::args::ExternalCa;
 use crate::args::RootArgs;
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human;
-use crate::limits::KEYS_POLL_EVERY;
 use crate::objects::RootPhase;
 use crate::objects::RootRotation;
 use crate::objects::RootStatus;
@@ -131,9 +128,8 @@ pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted
 /// Changes the root, and waits until that is done.
 pub(crate) async fn change_to(client: &Client, wanted: RootWanted) -> Result<(), Failure> {
     client.rotate_root(wanted).await?;
-    while client.root_status().await?.rotation.is_some() {
-        sleep(KEYS_POLL_EVERY).await;
-    }
+    let mut changes = client.watch_root().await?;
+    while changes.changed().await?.rotation.is_some() {}
     Ok(())
 }
 
@@ -185,8 +181,9 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
 async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
     let mut last: Vec<String> = Vec::new();
     let mut was_compromised = false;
+    let mut changes = client.watch_root().await?;
     loop {
-        let status = client.root_status().await?;
+        let status = changes.changed().await?;
         let Some(rotation) = &status.rotation else {
             return Ok(done(&status, quiet, was_compromised)?);
         };
@@ -196,7 +193,6 @@ async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
             out::line(line)?;
         }
         last = lines;
-        sleep(KEYS_POLL_EVERY).await;
     }
 }
 

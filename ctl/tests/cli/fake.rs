@@ -17,6 +17,7 @@ use std::sync::MutexGuard;
 use std::task::Context;
 use std::task::Poll;
 
+use futures_util::StreamExt as _;
 use futures_util::stream;
 use proto::v1;
 use proto::v1::audit_server::AuditServer;
@@ -290,6 +291,14 @@ impl Swarm for Answers {
 
     async fn key_status(&self, _: Request<v1::KeyStatusRequest>) -> Answer<v1::KeyStatusResponse> {
         answer(v1::KeyStatusResponse { status: self.next_status(), index: 1 })
+    }
+
+    type WatchKeysStream = stream::BoxStream<'static, Result<v1::KeyStatusResponse, Status>>;
+
+    async fn watch_keys(&self, _: Request<v1::KeyStatusRequest>) -> Answer<Self::WatchKeysStream> {
+        let all = self.kept().keys.clone().into_iter();
+        let all = all.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
+        answer(Box::pin(stream::iter(all).chain(stream::pending())))
     }
 
     async fn join_tokens(

@@ -2916,6 +2916,13 @@ pub struct ListTasksResponse {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServiceAndTasks {
+    #[prost(message, optional, tag = "1")]
+    pub service: ::core::option::Option<Service>,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveServiceRequest {
     #[prost(string, tag = "1")]
@@ -3635,6 +3642,30 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "KeyStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// The same without an index, at once and after each change.
+        pub async fn watch_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeyStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::KeyStatusResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Swarm/WatchKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "WatchKeys"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3742,6 +3773,17 @@ pub mod swarm_server {
             tonic::Response<super::KeyStatusResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the WatchKeys method.
+        type WatchKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::KeyStatusResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The same without an index, at once and after each change.
+        async fn watch_keys(
+            &self,
+            request: tonic::Request<super::KeyStatusRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchKeysStream>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct SwarmServer<T> {
@@ -4376,6 +4418,52 @@ pub mod swarm_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Swarm/WatchKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchKeysSvc<T: Swarm>(pub Arc<T>);
+                    impl<
+                        T: Swarm,
+                    > tonic::server::ServerStreamingService<super::KeyStatusRequest>
+                    for WatchKeysSvc<T> {
+                        type Response = super::KeyStatusResponse;
+                        type ResponseStream = T::WatchKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeyStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Swarm>::watch_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchKeysSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9208,6 +9296,28 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Tasks"));
             self.inner.unary(req, path, codec).await
         }
+        /// A service and its tasks, at once and after each change.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectServiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ServiceAndTasks>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Services/Watch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Another specification in place of the one that the caller has seen. Tasks are replaced by its rules.
         pub async fn update_service(
             &mut self,
@@ -9340,6 +9450,17 @@ pub mod services_server {
             tonic::Response<super::ListTasksResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ServiceAndTasks, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// A service and its tasks, at once and after each change.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::InspectServiceRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Another specification in place of the one that the caller has seen. Tasks are replaced by its rules.
         async fn update_service(
             &self,
@@ -9621,6 +9742,52 @@ pub mod services_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Services/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Services>(pub Arc<T>);
+                    impl<
+                        T: Services,
+                    > tonic::server::ServerStreamingService<super::InspectServiceRequest>
+                    for WatchSvc<T> {
+                        type Response = super::ServiceAndTasks;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InspectServiceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Services>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9971,6 +10138,28 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Status"));
             self.inner.unary(req, path, codec).await
         }
+        /// The same without an index, at once and after each change.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RootStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RootStatusResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Roots/Watch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Takes the rotation back that goes on. Answers at once.
         pub async fn abort(
             &mut self,
@@ -10043,6 +10232,17 @@ pub mod roots_server {
             tonic::Response<super::RootStatusResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::RootStatusResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The same without an index, at once and after each change.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::RootStatusRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Takes the rotation back that goes on. Answers at once.
         async fn abort(
             &self,
@@ -10216,6 +10416,52 @@ pub mod roots_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Roots/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Roots>(pub Arc<T>);
+                    impl<
+                        T: Roots,
+                    > tonic::server::ServerStreamingService<super::RootStatusRequest>
+                    for WatchSvc<T> {
+                        type Response = super::RootStatusResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RootStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Roots>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use futures_util::Stream;
+use futures_util::StreamExt as _;
 use futures_util::stream;
 use proto::v1;
 use proto::v1::services_server::Services;
@@ -74,6 +75,20 @@ impl Services for Answers {
         };
         let tasks = (1..=spec.replicas).map(task).collect();
         answer(v1::ListTasksResponse { tasks, service_name: spec.name, index: 13 })
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::ServiceAndTasks, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::InspectServiceRequest>,
+    ) -> Answer<Self::WatchStream> {
+        let reference = request.into_inner().reference;
+        let service = Some(self.service(&reference)?);
+        let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
+        let tasks = self.tasks(request).await?.into_inner().tasks;
+        let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks })]);
+        answer(Box::pin(first.chain(stream::pending())))
     }
 
     async fn update_service(

@@ -6,6 +6,7 @@ use pki::url::HttpsUrl;
 use proto::v1;
 use proto::v1::roots_server::Roots;
 use tonic::{Request, Response, Status};
+use vault_core::access::Kind;
 use vault_core::cluster::Cluster;
 use vault_core::id::NodeId;
 use vault_core::node::{Node, NodeStatus};
@@ -13,8 +14,9 @@ use vault_core::root::Change;
 use vault_core::state::State;
 use zeroize::Zeroizing;
 
+use crate::api::admission::{Answers, Reader};
 use crate::api::{convert, errors};
-use crate::manager::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
+use crate::manager::{Brought, BroughtError, Manager, RootError, RootWanted, parse_external_cas};
 use crate::node::Daemon;
 
 /// Nodes that are named of those that a rotation waits for.
@@ -22,6 +24,8 @@ const MISSING_TOLD_MAX: usize = 10;
 
 #[tonic::async_trait]
 impl Roots for Daemon {
+    type WatchStream = Answers<v1::RootStatusResponse>;
+
     async fn rotate(
         &self,
         request: Request<v1::RotateRootRequest>,
@@ -56,26 +60,18 @@ impl Roots for Daemon {
         _request: Request<v1::RootStatusRequest>,
     ) -> Result<Response<v1::RootStatusResponse>, Status> {
         let (manager, view) = self.view().await?;
-        let state = &view.state;
-        let cluster =
-            state.cluster().ok_or_else(|| Status::failed_precondition("no cluster yet"))?;
-        let standing = manager.consensus().standing();
-        let leader = standing.leader_member().and_then(|one| NodeId::parse(&one.node_id).ok());
-        let outlook = state.root_outlook(leader, manager.now().secs());
-        let change = cluster.roots.change.as_deref().zip(outlook);
-        let rotation = change.map(|(change, outlook)| rotation(state, cluster, change, &outlook));
-        let away = state.managers().filter(|node| node.status != NodeStatus::Ready);
-        let backup = cluster.backups.made.map_or(0, |made| made.at.nanos());
-        Ok(Response::new(v1::RootStatusResponse {
-            certificate: cluster.root_certificate.clone(),
-            rotation,
-            last_rotation: cluster.roots.last_rotation,
-            away: away.map(|node| root_node(node)).collect(),
-            backup_at: i64::try_from(backup).unwrap_or(i64::MAX),
-            index: state.index(),
-            bundle: cluster.bundle(),
-            external: cluster.signer().external.iter().map(HttpsUrl::to_string).collect(),
-        }))
+        let index = view.state.index();
+        Ok(Response::new(v1::RootStatusResponse { index, ..status(&manager, &view.state)? }))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<v1::RootStatusRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let reader = Reader::of(self, &request)?;
+        Ok(Response::new(
+            reader.watch(Kind::Cluster, |manager, view, _| status(manager, &view.state)),
+        ))
     }
 
     async fn abort(
@@ -100,6 +96,27 @@ impl Roots for Daemon {
         let changed = manager.sign_by(context, external).await.map_err(|error| of_root(&error))?;
         Ok(Response::new(v1::SignByResponse { index: changed.index }))
     }
+}
+
+fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, Status> {
+    let cluster = state.cluster().ok_or_else(|| Status::failed_precondition("no cluster yet"))?;
+    let standing = manager.consensus().standing();
+    let leader = standing.leader_member().and_then(|one| NodeId::parse(&one.node_id).ok());
+    let outlook = state.root_outlook(leader, manager.now().secs());
+    let change = cluster.roots.change.as_deref().zip(outlook);
+    let rotation = change.map(|(change, outlook)| rotation(state, cluster, change, &outlook));
+    let away = state.managers().filter(|node| node.status != NodeStatus::Ready);
+    let backup = cluster.backups.made.map_or(0, |made| made.at.nanos());
+    Ok(v1::RootStatusResponse {
+        certificate: cluster.root_certificate.clone(),
+        rotation,
+        last_rotation: cluster.roots.last_rotation,
+        away: away.map(|node| root_node(node)).collect(),
+        backup_at: i64::try_from(backup).unwrap_or(i64::MAX),
+        index: 0,
+        bundle: cluster.bundle(),
+        external: cluster.signer().external.iter().map(HttpsUrl::to_string).collect(),
+    })
 }
 
 fn of_brought(error: &BroughtError) -> Status {

@@ -1,5 +1,6 @@
 //! `Services`: made, listed, looked at, removed, and what their tasks do and write.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use proto::v1::services_server::Services;
@@ -7,10 +8,11 @@ use proto::v1::{
     ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
     InspectServiceResponse, ListServicesRequest, ListServicesResponse, ListTasksRequest,
     ListTasksResponse, LogsChunk, LogsRequest, RemoveServiceRequest, RemoveServiceResponse,
-    RollbackServiceRequest, UpdateServiceRequest,
+    RollbackServiceRequest, ServiceAndTasks, UpdateServiceRequest,
 };
 use tonic::{Request, Response, Status};
 use vault_core::access::{Kind, Rights, Verb};
+use vault_core::state::State;
 use vault_core::task::Task;
 
 use super::{logs, nodes, specs};
@@ -25,8 +27,20 @@ fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<Change
     Ok(convert::touching(ChangeResponse { index }, objects))
 }
 
+/// By slot, the newest first.
+fn as_shown<'a>(
+    state: &State,
+    rights: &Rights,
+    tasks: impl Iterator<Item = &'a Arc<Task>>,
+) -> Vec<proto::v1::Task> {
+    let mut tasks: Vec<_> = tasks.collect();
+    tasks.sort_by_key(|task| (task.service, task.slot, Reverse((task.created_index, task.id))));
+    tasks.into_iter().map(|task| convert::task(state, rights, task)).collect()
+}
+
 #[tonic::async_trait]
 impl Services for Daemon {
+    type WatchStream = Answers<ServiceAndTasks>;
     type LogsStream = Answers<LogsChunk>;
 
     async fn create_service(
@@ -94,18 +108,27 @@ impl Services for Daemon {
         let is_seen = |task: &&Arc<Task>| {
             rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
         };
-        let mut tasks: Vec<_> = tasks.filter(is_seen).collect();
-        // By slot, the newest first: as they are shown.
-        let newest = |task: &Task| std::cmp::Reverse((task.created_index, task.id));
-        tasks.sort_by_key(|task| (task.service, task.slot, newest(task)));
         Ok(Response::new(ListTasksResponse {
-            tasks: tasks
-                .into_iter()
-                .map(|task| convert::task(&view.state, &rights, task))
-                .collect(),
+            tasks: as_shown(&view.state, &rights, tasks.filter(is_seen)),
             service_name: service.map_or_else(String::new, |one| one.spec.name.to_string()),
             index: view.state.index(),
         }))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<InspectServiceRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let found = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
+        let id = found.id.to_string();
+        let changes = Reader::of(self, &request)?.watch(Kind::Service, move |_, view, rights| {
+            let state = &view.state;
+            let service = rights.find_service(state, &id).or_status()?;
+            let tasks = as_shown(state, rights, state.tasks().of_service(service.id));
+            Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
+        });
+        Ok(convert::showing(changes, found.id.object(), found.spec.name.as_str()))
     }
 
     async fn update_service(

@@ -15,7 +15,7 @@ use vault_core::node::Role;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
-use crate::api::admission::Reader;
+use crate::api::admission::{Answers, Reader};
 use crate::api::errors::OrStatus as _;
 use crate::api::{convert, errors, read_consistency};
 use crate::manager::{self, Manager};
@@ -28,6 +28,8 @@ const MANAGER_WITHHELD: &str =
 
 #[tonic::async_trait]
 impl Swarm for Daemon {
+    type WatchKeysStream = Answers<KeyStatusResponse>;
+
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let is_owner = convert::is_owner(&request);
         let InitRequest { advertise_addr, force_new_cluster, autolock, listen_addr, only_ask } =
@@ -262,6 +264,15 @@ impl Swarm for Daemon {
         let (manager, view) = self.view().await?;
         let (status, index) = (Some(key_status(&manager, &view)), view.state.index());
         Ok(Response::new(KeyStatusResponse { status, index }))
+    }
+
+    async fn watch_keys(
+        &self,
+        request: Request<KeyStatusRequest>,
+    ) -> Result<Response<Self::WatchKeysStream>, Status> {
+        Ok(Response::new(Reader::of(self, &request)?.watch(Kind::Cluster, |manager, view, _| {
+            Ok(KeyStatusResponse { status: Some(key_status(manager, view)), index: 0 })
+        })))
     }
 }
 
