@@ -43,6 +43,7 @@ const PURE: &[&str] = &["pki", "vault/core"];
 /// What a pure package may be built or tested with. Each is computation alone, or is handed its time and
 /// randomness; whatever is added here has to be, too.
 const PURE_CRATES: &[&str] = &[
+    "chacha20",
     "chacha20poly1305",
     "imbl",
     "pki",

@@ -7,10 +7,10 @@
 use std::iter::repeat_n;
 use std::sync::Arc;
 
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use chacha20::{R20, hchacha};
 use pki::rotation::Generation;
-use zeroize::{Zeroize, Zeroizing};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use zeroize::{Zeroizing, zeroize_stack};
 
 use crate::class::Class;
 use crate::id::{ClusterId, ObjectId};
@@ -217,19 +217,28 @@ fn encrypt(
     text: &mut [u8],
 ) -> [u8; TAG_BYTES] {
     let data = context.associated_data(key.epoch);
-    XChaCha20Poly1305::new(key.bytes.into())
-        .encrypt_inout_detached(&XNonce::from(nonce), &data, text.into())
-        .expect("a value is far below the cipher's limit of 256 GiB")
-        .into()
+    let (cipher, nonce) = extend(key, nonce);
+    let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(data), text);
+    let tag = tag.expect("a value is far below the cipher's limit of 256 GiB");
+    tag.as_ref().try_into().expect("Poly1305's tag has 16 bytes")
+}
+
+/// XChaCha20-Poly1305 is ChaCha20-Poly1305 under a key that is made of the nonce's first 16 bytes, with the rest behind four zeros
+/// as its nonce (draft-irtf-cfrg-xchacha-03, 2.3). `ring` does that part several times faster than `chacha20poly1305`, and wipes
+/// nothing: `wipe_stack` has to follow.
+fn extend(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
+    let (first, rest) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
+    let subkey = hchacha::<R20>(key.bytes.into(), first.into());
+    let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("it has 32 bytes");
+    let mut short = [0; NONCE_LEN];
+    short[4..].copy_from_slice(rest);
+    (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(short))
 }
 
 /// Overwrites the stack below the caller. Ciphers leave blocks of the text and keys made from the data
 /// key there, and whatever is built on it next carries them on, in bytes that it does not use itself.
-#[inline(never)]
 pub fn wipe_stack() {
-    let mut below = [0_u64; STACK_WIPED_BYTES / size_of::<u64>()];
-    below.zeroize();
-    std::hint::black_box(&below);
+    zeroize_stack::<STACK_WIPED_BYTES>();
 }
 
 /// Opens a sealed value into a buffer of exactly `value_len()` bytes, all or nothing: on failure the
@@ -264,9 +273,8 @@ fn decrypt(
     text: &mut [u8],
 ) -> bool {
     let data = context.associated_data(key.epoch);
-    let (nonce, tag) = (XNonce::from(nonce), Tag::from(tag));
-    let cipher = XChaCha20Poly1305::new(key.bytes.into());
-    cipher.decrypt_inout_detached(&nonce, &data, text.into(), &tag).is_ok()
+    let (cipher, nonce) = extend(key, nonce);
+    cipher.open_in_place_separate_tag(nonce, Aad::from(data), tag.into(), text, 0..).is_ok()
 }
 
 /// Opens a sealed value.
@@ -318,6 +326,23 @@ mod tests {
         assert_eq!(data.len(), 16 + 25 + 1 + 25 + 4 + 4);
         assert_eq!(&data[..16], b"coffer value v1\0");
         assert_eq!(data[data.len() - 8..], [1, 0, 0, 0, 3, 0, 0, 0]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_value_is_sealed_as_another_implementation_seals_it(
+            bytes: [u8; KEY_BYTES],
+            nonce: [u8; NONCE_BYTES],
+            value in proptest::collection::vec(0_u8.., 0..1_500),
+        ) {
+            use chacha20poly1305::aead::{Aead, KeyInit, Payload};
+            let key = DataKey { bytes: &bytes, ..KEY };
+            let sealed = seal(key, &context(), nonce, &Plaintext::new(value.clone()));
+            let payload = Payload { msg: &value, aad: &context().associated_data(key.epoch) };
+            let other = chacha20poly1305::XChaCha20Poly1305::new(&bytes.into());
+            assert_eq!(*sealed.text, other.encrypt(&nonce.into(), payload).unwrap());
+            assert_eq!(open(key, &context(), &sealed).unwrap().expose(), value);
+        }
     }
 
     // Case 28.
