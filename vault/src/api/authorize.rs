@@ -272,8 +272,8 @@ fn detail_of(response: &Response<Body>) -> String {
 /// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take
 /// their time.
 fn is_one_change(path: &str) -> bool {
-    let services = ["Secrets", "Configs", "Services", "Nodes"];
-    services.iter().any(|service| path.split('/').nth(1) == Some(&format!("coffer.v1.{service}")))
+    let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
+    matches!(service, Some(("Secrets" | "Configs" | "Services" | "Nodes", _)))
 }
 
 /// The socket's mode let this peer in. The user of a daemon without root is root in that daemon's own namespace.
