@@ -73,13 +73,14 @@ use rate_limit::RateLimits;
 use reports::Reports;
 
 pub use crate::storage::diskkey::Locked;
-pub use access::{AccessError, ReadValue};
+pub use access::{AccessError, Guess, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
 pub use autolock::LockingError;
 pub use crl::CrlRefused;
 pub use external::ExternalError;
 pub use files::Files;
 pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
+pub use rate_limit::Limited;
 pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
 pub use secrets::{NewSecret, NextVersion, Readers};
 pub use tokens::{Reenrolled, TokenRefused, TokenWanted};

@@ -133,6 +133,7 @@ pub(super) fn key_status(wire: Option<v1::KeyStatus>) -> Result<KeyStatus, CallE
 pub(super) fn event(wire: v1::Event) -> Result<Event, CallError> {
     let mut attributes = wire.changes;
     attributes.insert("name".to_owned(), wire.name);
+    attributes.extend(wire.is_by_root.then(|| ("by".to_owned(), "root".to_owned())));
     Ok(Event {
         index: wire.index,
         at: wire.at,

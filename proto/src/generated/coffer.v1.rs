@@ -78,6 +78,22 @@ pub struct WhoAmIResponse {
     pub identity_until: i64,
     #[prost(string, tag = "9")]
     pub cluster_id: ::prost::alloc::string::String,
+    /// On the manager that answers. Root has none.
+    #[prost(message, repeated, tag = "10")]
+    pub limits: ::prost::alloc::vec::Vec<RateLimit>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RateLimit {
+    /// "reads of secrets", "logins".
+    #[prost(string, tag = "1")]
+    pub what: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub left: u64,
+    #[prost(uint32, tag = "3")]
+    pub burst: u32,
+    /// One more is allowed after so many seconds.
+    #[prost(uint64, tag = "4")]
+    pub every_secs: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanIRequest {
@@ -105,6 +121,9 @@ pub struct CanIResponse {
     /// If it is not allowed: some identities who may grant it. Root on a manager always may.
     #[prost(string, repeated, tag = "4")]
     pub granters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If it is allowed to write a secret or config: the services that read it.
+    #[prost(string, repeated, tag = "5")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WhoRequest {
@@ -2527,6 +2546,9 @@ pub struct Event {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Root on a manager did it, who needs no binding.
+    #[prost(bool, tag = "8")]
+    pub is_by_root: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TailAuditRequest {

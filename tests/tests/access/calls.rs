@@ -258,6 +258,62 @@ fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
 }
 
 #[test]
+fn wrong_guesses_of_a_value_are_counted_and_slowed_and_rotations_are_not() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    node.secret("shop-db", b"value");
+    let wire = dev.wire(&node);
+    let update = |guess: &[u8]| {
+        let same = [field(1, b"shop-db"), field(2, guess)].concat();
+        wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &same)].concat())
+    };
+    // With an index that it never had, a miss changes nothing.
+    let rotate = |guess: &[u8], expected| {
+        let version = [field(1, b"shop-db"), field(2, guess), number(3, expected)].concat();
+        wire.code("/coffer.v1.Secrets/Rotate", [field(1, &version), number(6, 1)].concat())
+    };
+    assert_eq!([update(b"value"), rotate(b"value", 1), rotate(b"next", 0)], [Code::Ok; 3]);
+    assert!(dev.coffer("whoami").said().contains("1000 of 1000 wrong guesses of a value left"));
+    let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
+    let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
+    assert!((1_000..1_100).contains(&answered), "{answered}");
+    // One of them may meet the guess that comes every ten seconds.
+    let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
+    assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
+    node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").said();
+}
+
+#[test]
+fn whoever_waits_for_a_service_makes_one_call_that_ends_with_the_right() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").said();
+    let wire = dev.wire(&node);
+    let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+    assert_eq!(status.services, 1);
+    let calls = wait_for("the last call is in the audit", || {
+        let calls = as_root(&node, "audit tail --format {{.Identity}}:{{.Call}}");
+        calls.contains("dev:/coffer.v1.Swarm/Status").then_some(calls)
+    });
+    assert!(calls.matches("dev:/coffer.v1.Services/").count() <= 3, "{calls}");
+    assert!(!calls.contains("Services/Tasks"), "{calls}");
+
+    let mut changes = wire.stream("/coffer.v1.Services/Watch", field(1, b"shop-web")).unwrap();
+    let mut wanted = || {
+        let both = v1::ServiceAndTasks::decode(changes.message()?.unwrap().as_slice()).unwrap();
+        Ok::<_, Status>(both.service.unwrap().desired_tasks)
+    };
+    assert_eq!(wanted().unwrap(), 1);
+    as_root(&node, "service scale -d shop-web=0");
+    while wanted().unwrap() != 0 {}
+    as_root(&node, "access revoke dev developer shop-*");
+    let ended = std::iter::repeat_with(wanted).find_map(Result::err).unwrap();
+    assert_eq!(ended.code(), Code::PermissionDenied);
+}
+
+#[test]
 fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();

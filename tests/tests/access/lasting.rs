@@ -1,7 +1,7 @@
 //! Rights and logins over a cluster's life: restarts, new keys, a restore, a lost majority; and users of a manager's own machine.
 
-use tests::node::is_root;
-use tests::{Node, Operator, cluster, skipped};
+use tests::node::{clean, is_root};
+use tests::{Node, Operator, Run, binaries, cluster, skipped};
 
 use crate::people::{Person, as_root, refused, serving_nodes};
 
@@ -91,4 +91,26 @@ fn a_member_of_the_group_keeps_its_rights_until_they_are_revoked_and_can_be_an_i
         ]),
         "is root",
     );
+}
+
+#[test]
+fn root_of_a_container_that_has_the_socket_is_root_unless_it_has_users_of_its_own() {
+    if !is_root() {
+        return skipped("needs root: it calls as another user");
+    }
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let _opens_the_socket = Operator::of(&node);
+    let coffer = binaries::installed(node.scratch()).0;
+    for (inside, expected) in [
+        ("unshare --mount --pid --net --fork", "true"),
+        ("setpriv --reuid 61239 --regid 61239 --clear-groups unshare --map-root-user", "false"),
+    ] {
+        let script = format!(r#"exec {inside} "$0" whoami --format '{{{{.Root}}}}'"#);
+        let mut shell = clean("sh".as_ref());
+        shell
+            .args(["-c", &script])
+            .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
+        assert_eq!(Run::of(shell.arg(&coffer), b"").word(), expected, "{inside}");
+    }
 }

@@ -126,6 +126,8 @@ impl Team<'_> {
         let create =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
         dana.coffer(create).said();
+        let reach = dana.coffer("can-i write secret/shop-db --explain").said();
+        assert!(reach.contains("reaches these services: shop-web."), "{reach}");
         assert!(dana.coffer("service ps shop-web").said().contains("Running"));
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
         assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");

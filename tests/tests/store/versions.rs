@@ -209,6 +209,7 @@ fn events_tell_what_happened_from_an_index_on() {
         let said =
             lines(&node, &["events", "--since", "0", "--no-follow", "--filter", "type=secret"]);
         seen = said.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
+        assert!(said.iter().all(|line| line.ends_with("(by=root, name=db)")), "{said:?}");
         seen.len() == 3
     });
     assert_eq!(seen, ["create", "update", "remove"]);

@@ -29,6 +29,8 @@ pub struct Event {
     pub name: Arc<str>,
     /// What is otherwise now about a node or a service, as far as Swarm tells it.
     pub changes: Option<Arc<[Change]>>,
+    /// Root on a manager asked for it, who needs no binding.
+    pub is_by_root: bool,
 }
 
 /// One thing that is otherwise, in Swarm's words.

@@ -90,6 +90,8 @@ pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
 /// Logins of one program on one manager: as many as its reads.
 pub const PROGRAM_LOGINS: Rate = READS;
+/// Calls that compare a value with the current one, miss, and change nothing: of one person on one manager.
+pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
 /// Members that one change of a group names: the audit keeps all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
 /// Values of one read: the audit names all of them.

@@ -154,7 +154,7 @@ impl Stamp {
         changes: Option<Arc<[Change]>>,
     ) {
         let (index, at, name) = (self.index, self.at, name.into());
-        self.events.push(Event { index, at, kind, action, id, name, changes });
+        self.events.push(Event { index, at, kind, action, id, name, changes, is_by_root: false });
     }
 }
 
@@ -175,6 +175,7 @@ impl State {
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
+        let is_by_root = command.actor.as_ref().is_some_and(|actor| self.is_root(actor.caller));
         let judged = self.judge_entry(command.actor.as_ref(), &command.action);
         let acted = judged.and_then(|rights| {
             self.act(&mut stamp, command.action).map_err(|refusal| rights.as_seen(refusal))
@@ -186,6 +187,9 @@ impl State {
             let is_bounded = self.level() >= BOUNDED_ANSWERS;
             let named_max = if is_bounded { REQUEST_OBJECTS_KEPT } else { usize::MAX };
             self.requests.remember(id, outcome.clone(), named_max);
+        }
+        for event in &mut stamp.events {
+            event.is_by_root = is_by_root;
         }
         Applied { outcome, events: stamp.events }
     }

@@ -29,6 +29,17 @@ impl TokenBucket {
         self.spent < u64::from(self.rate.burst)
     }
 
+    /// How many tokens there are.
+    pub fn left(mut self, now_secs: u64) -> u64 {
+        self.fill(now_secs);
+        u64::from(self.rate.burst).saturating_sub(self.spent)
+    }
+
+    /// Puts back a token that was taken in advance, and not needed.
+    pub fn give_back(&mut self) {
+        self.spent = self.spent.saturating_sub(1);
+    }
+
     pub fn is_full(&mut self, now_secs: u64) -> bool {
         self.fill(now_secs);
         self.spent == 0

@@ -7,7 +7,7 @@ use pki::login::{IssueError, Issuing};
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
 use pki::token::TokenSecret;
-use vault_core::access::{CodeDigest, Step};
+use vault_core::access::{CodeDigest, Rights, Step};
 use vault_core::cluster::{ApiRoot, Cluster};
 use vault_core::command::{Action, Refusal};
 use vault_core::limits::PAGE_BYTES_MAX;
@@ -40,6 +40,29 @@ pub struct ReadValue {
     pub value: Guarded,
 }
 
+/// A comparison that counts as a wrong guess, unless it is forgiven.
+#[must_use]
+pub struct Guess<'a> {
+    manager: &'a Manager,
+    key: Option<LimitKey>,
+}
+
+impl Guess<'_> {
+    /// The value was the current one, or has become a version that the audit shows.
+    pub fn forgive(self) {
+        if let Some(key) = self.key {
+            self.manager.rate_limits.give_back(Limited::Guesses, key);
+        }
+    }
+}
+
+/// Whom a call is counted for: nobody, if it is root's or the cluster's own.
+fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
+    let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
+    let user = || LimitKey::User(counted_as(actor.uid));
+    Some(rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id)))
+}
+
 impl Manager {
     /// Gives values, once the log says so: as many of the first ones as fit one answer. Returns the entry's index, too.
     pub async fn read_values(
@@ -63,9 +86,7 @@ impl Manager {
             }
             found.push((secret, version));
         }
-        if let Some(actor) = context.actor.as_ref().filter(|_| !rights.is_root()) {
-            let user = || LimitKey::User(counted_as(actor.uid));
-            let key = rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id));
+        if let Some(key) = limit_key(&context, &rights) {
             self.count(Limited::Reads, key)?;
         }
         let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
@@ -95,6 +116,21 @@ impl Manager {
         self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
         policy.after(&step, self.now()).map_err(Refusal::from)?;
         self.act_for(context, Action::Access(step)).await.map(drop)
+    }
+
+    /// Counts a call that is about to compare values with the current ones. In advance: a caller who hangs up has learnt it, too.
+    pub fn guess(&self, context: &RequestContext, rights: &Rights) -> Result<Guess<'_>, CallError> {
+        let key = limit_key(context, rights);
+        key.map_or(Ok(()), |key| self.count(Limited::Guesses, key))?;
+        Ok(Guess { manager: self, key })
+    }
+
+    /// What a caller has left of each limit. Root has no limits.
+    pub fn limits_left(&self, context: &RequestContext, rights: &Rights) -> Vec<(Limited, u64)> {
+        let left = |key| {
+            Limited::ALL.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())))
+        };
+        limit_key(context, rights).into_iter().flat_map(left).collect()
     }
 
     fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {

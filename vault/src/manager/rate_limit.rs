@@ -1,22 +1,45 @@
-//! How often one person may read values and log in. Each is a record of the audit by itself, and needs next to no right: without a
-//! bound, anybody could push all other records out.
+//! How often one person may read values, log in, and guess a value. The first two are records of the audit by themselves, and need
+//! next to no right: without a bound, anybody could push all other records out. A guess would tell a value without a read.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use vault_core::access::{AccessRefusal, RefusalKind};
-use vault_core::limits::{LOGINS, READS};
+use vault_core::limits::{GUESSES, LOGINS, READS};
 use vault_core::places::LimitKey;
-use vault_core::token_bucket::TokenBucket;
+use vault_core::token_bucket::{Rate, TokenBucket};
 
 /// Buckets that are full again are forgotten past so many.
 const KEPT: usize = 1_000;
 
 /// What is counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Limited {
+pub enum Limited {
     Reads,
     Logins,
+    Guesses,
+}
+
+impl Limited {
+    pub const ALL: [Self; 3] = [Self::Reads, Self::Logins, Self::Guesses];
+
+    /// How many are allowed.
+    pub fn rate(self) -> Rate {
+        match self {
+            Self::Reads => READS,
+            Self::Logins => LOGINS,
+            Self::Guesses => GUESSES,
+        }
+    }
+
+    /// What people call them.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Reads => "reads of secrets",
+            Self::Logins => "logins",
+            Self::Guesses => "wrong guesses of a value",
+        }
+    }
 }
 
 /// What each caller has left, on this manager.
@@ -31,10 +54,7 @@ impl RateLimits {
         key: LimitKey,
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
-        let (rate, word) = match what {
-            Limited::Reads => (READS, "reads of secrets"),
-            Limited::Logins => (LOGINS, "logins"),
-        };
+        let (rate, word) = (what.rate(), what.words());
         let mut buckets = self.0.lock();
         if buckets.len() >= KEPT && !buckets.contains_key(&(what, key)) {
             buckets.retain(|_, bucket| !bucket.is_full(now_secs));
@@ -49,6 +69,19 @@ impl RateLimits {
         bucket.take(1);
         Ok(())
     }
+
+    /// Takes back the count of one call.
+    pub(super) fn give_back(&self, what: Limited, key: LimitKey) {
+        if let Some(bucket) = self.0.lock().get_mut(&(what, key)) {
+            bucket.give_back();
+        }
+    }
+
+    /// How many calls a caller may make at once.
+    pub(super) fn left(&self, what: Limited, key: LimitKey, now_secs: u64) -> u64 {
+        let bucket = self.0.lock().get(&(what, key)).copied();
+        bucket.map_or_else(|| what.rate().burst.into(), |bucket| bucket.left(now_secs))
+    }
 }
 
 #[cfg(test)]
@@ -58,7 +91,7 @@ mod tests {
     #[test]
     fn whoever_reads_or_logs_in_without_end_is_slowed_and_nobody_else() {
         let limits = RateLimits::default();
-        for (what, rate) in [(Limited::Reads, READS), (Limited::Logins, LOGINS)] {
+        for (what, rate) in Limited::ALL.map(|what| (what, what.rate())) {
             let taken = |uid, now_secs| {
                 (0..20_000)
                     .filter(|_| limits.take(what, LimitKey::User(uid), now_secs).is_ok())

@@ -144,6 +144,7 @@ mod tests {
             id: ObjectId::from_entropy([1; 17]),
             name: "a".into(),
             changes: None,
+            is_by_root: false,
         }
     }
 

@@ -19,6 +19,9 @@ use crate::out;
 /// The answer is no.
 const CODE_NO: u8 = 1;
 
+/// Of a list, below its first item.
+const NEXT_LINE: &str = "\n           ";
+
 /// Shows the caller's identity, login and bindings.
 pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Failure> {
     let format = LineFormat::parse(format)?;
@@ -39,12 +42,20 @@ fn screen(own: &WhoAmIResponse, context: &str) -> String {
         until => format!("{text}, until {}", words::end_cell(until)),
     };
     let groups = if own.groups.is_empty() { "none".to_owned() } else { own.groups.join(", ") };
+    let limits = own.limits.iter().map(|limit| {
+        format!(
+            "{} of {} {} left, one more every {} s",
+            limit.left, limit.burst, limit.what, limit.every_secs
+        )
+    });
+    let limits = if own.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
     format!(
-        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}",
+        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}\nLimits:    {}",
         with_end(&identity, own.identity_until),
         with_end(&own.login, own.session_until),
         own.cluster_id,
-        rights(own).join("\n           ")
+        rights(own).join(NEXT_LINE),
+        limits.join(NEXT_LINE)
     )
 }
 
@@ -63,6 +74,9 @@ fn rights(own: &WhoAmIResponse) -> Vec<String> {
 }
 
 fn fields(own: &WhoAmIResponse, context: &str) -> Value {
+    let limits = own.limits.iter().map(|limit| {
+        json!({"What": limit.what, "Left": limit.left, "Burst": limit.burst, "EverySeconds": limit.every_secs})
+    });
     json!({
         "Identity": own.identity,
         "Login": own.login,
@@ -72,6 +86,7 @@ fn fields(own: &WhoAmIResponse, context: &str) -> Value {
         "Suspended": own.is_suspended,
         "Groups": own.groups,
         "Bindings": words::fields(&own.bindings),
+        "Limits": limits.collect::<Vec<_>>(),
         "SessionUntil": words::end_field(own.session_until),
         "IdentityUntil": words::end_field(own.identity_until),
     })
@@ -90,6 +105,10 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
             None => client.who_am_i().await?.identity,
         };
         out::progress(explanation(&answer, args.right.parts(), &subject))?;
+        if !answer.services.is_empty() {
+            let services = answer.services.join(", ");
+            out::progress(format_args!("A new value reaches these services: {services}."))?;
+        }
     }
     if answer.allowed { Ok(()) } else { Err(Failure::said(CODE_NO)) }
 }

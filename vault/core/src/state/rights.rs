@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::State;
-use crate::access::{Caller, Kind, Login, RefusalKind, Rights, Verb};
+use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Verb};
 use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
 use crate::feature::{PEOPLE, RIGHTS};
@@ -14,6 +14,7 @@ use crate::planted::{self, Bug};
 use crate::service::needs_root;
 use crate::time::Timestamp;
 use crate::token::Token;
+use crate::versioned::Class;
 
 /// Stands for all services that a refusal may not name.
 const HIDDEN: &str = "(not for you to see)";
@@ -22,11 +23,8 @@ impl Rights {
     /// A refusal without the names of services that the caller may not see.
     pub(super) fn as_seen(&self, mut refusal: Refusal) -> Refusal {
         let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
-        if let Refusal::InUse { services, .. } = &mut refusal
-            && !services.iter().all(|name| is_seen(name))
-        {
-            services.retain(|name| is_seen(name));
-            services.push(HIDDEN.to_owned());
+        if let Refusal::InUse { services, .. } = &mut refusal {
+            self.hide_services(services);
         }
         if let Refusal::VersionHeld { holders, .. } = &mut refusal {
             for holder in holders.iter_mut().filter(|holder| !is_seen(&holder.service)) {
@@ -34,6 +32,25 @@ impl Rights {
             }
         }
         refusal
+    }
+
+    /// The services that read a secret or config, if the need is to write it: its writer changes what their programs do.
+    pub fn services_changed_by(&self, state: &State, need: &Need) -> Vec<String> {
+        let class =
+            [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
+        let class = class.filter(|_| need.verb == Verb::Write);
+        let object = class.and_then(|class| self.find_value(state, class, &need.name).ok());
+        let granted = object.into_iter().flat_map(|object| state.services_granted(object.id));
+        let mut services: Vec<_> = granted.map(|service| service.spec.name.to_string()).collect();
+        services.sort();
+        self.hide_services(&mut services);
+        services
+    }
+
+    fn hide_services(&self, services: &mut Vec<String>) {
+        let count = services.len();
+        services.retain(|name| self.may(Verb::See, Kind::Service, name));
+        services.extend((services.len() < count).then(|| HIDDEN.to_owned()));
     }
 }
 

@@ -11,6 +11,7 @@ use vault_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use vault_core::name::{Folded, Named};
 use vault_core::state::State;
 use vault_core::table::Table;
+use vault_core::token_bucket::Rate;
 
 use super::login;
 use super::subjects::{self, binding_from, binding_to, end_from, end_to, name_from, need_from};
@@ -69,6 +70,10 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
+        let limits = manager.limits_left(&context, &rights).into_iter().map(|(what, left)| {
+            let Rate { burst, every_secs } = what.rate();
+            v1::RateLimit { what: what.words().to_owned(), left, burst, every_secs }
+        });
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |one| one.name.to_string()),
             login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::NOBODY)),
@@ -79,6 +84,7 @@ impl Access for Daemon {
             session_until: rights.session().map_or(0, |session| nanos(session.until)),
             identity_until: identity.map_or(0, |one| end_to(one.until)),
             cluster_id: manager.membership().cluster.to_string(),
+            limits: limits.collect(),
         }))
     }
 
@@ -104,6 +110,7 @@ impl Access for Daemon {
             let binding = rights.binding_for(&need);
             answer.binding = binding
                 .map(|one| if subject.is_empty() { binding_to(one) } else { as_seen(&own, one) });
+            answer.services = own.services_changed_by(&view.state, &need);
         } else {
             answer.roles = Role::with(need.verb, need.kind).map(|role| role.to_string()).collect();
             let granters = policy.granters(&need, now, GRANTERS_SHOWN);

@@ -125,5 +125,6 @@ fn message(event: Event) -> v1::Event {
         id: event.id.to_string(),
         name: event.name.to_string(),
         changes: changes.flat_map(both).collect(),
+        is_by_root: event.is_by_root,
     }
 }

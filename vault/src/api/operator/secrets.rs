@@ -20,7 +20,7 @@ use crate::api::convert::{self, needed, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::controllers::secret_drivers;
-use crate::manager::{Changed, NewSecret, NextVersion, ReadValue, Readers};
+use crate::manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers};
 use crate::node::Daemon;
 
 /// The answer of a call that only changes something.
@@ -254,7 +254,9 @@ pub(in crate::api) async fn rotate_secrets(
         context.and_then(|context| Ok((context, versions?, label?)))?;
     let manager = daemon.manager()?;
     let mut places: Vec<bool> = vec![true; versions.len()];
+    let mut guess = None;
     if let Some((_, view, rights)) = seen.filter(|_| only_changed) {
+        guess = Some(manager.guess(&context, &rights)?);
         for (is_new, version) in places.iter_mut().zip(&versions) {
             let object = writable(&view.state, &rights, class, &version.reference)?;
             *is_new = !manager.is_current(class, object, &version.value)?;
@@ -262,11 +264,13 @@ pub(in crate::api) async fn rotate_secrets(
         let mut are_new = places.iter();
         versions.retain(|_| are_new.next() != Some(&false));
         if versions.is_empty() {
+            guess.into_iter().for_each(Guess::forgive);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
             return Ok(Response::new(v1::RotateValuesResponse { numbers, index }));
         }
     }
     let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;
+    guess.into_iter().for_each(Guess::forgive);
     let Changed { index, objects, numbers } = changed;
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
@@ -331,11 +335,14 @@ pub(in crate::api) async fn update_secret(
         let value = Plaintext::new(same.value);
         let (manager, view, rights) = viewing.await?;
         let object = writable(&view.state, &rights, class, &reference)?;
+        let guess =
+            context.as_ref().ok().map(|context| manager.guess(context, &rights)).transpose()?;
         let is_same = object.name.as_str() == same.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
         if !is_same {
             return Err(RequestError::OnlyLabels.into());
         }
+        guess.into_iter().for_each(Guess::forgive);
     }
     let checked = context.and_then(|context| {
         let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;

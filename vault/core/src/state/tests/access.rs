@@ -473,3 +473,45 @@ fn no_team_takes_the_last_room_for_bindings_or_tokens() {
     assert_eq!((0..1_000).take_while(|n| world.by("dev", numbered(*n)).is_ok()).count(), 500);
     assert_eq!(world.asked("boss", token(Role::Worker, Purpose::Join { returning: None })), "");
 }
+
+#[test]
+fn whoever_may_write_a_value_is_told_which_services_read_it() {
+    let world = shop();
+    for (session, verb, name, expected) in [
+        ("dev", Verb::Write, "shop-db", "shop-web"),
+        ("dev", Verb::Write, "shop-key", "(not for you to see)"),
+        ("boss", Verb::Write, "shop-key", "bank-web"),
+        ("dev", Verb::Write, "bank-db", ""),
+        ("dev", Verb::Read, "shop-db", ""),
+    ] {
+        let need = crate::access::Need::new(verb, Of::Secret, name);
+        let services = world.rights(session).services_changed_by(&world.state, &need);
+        assert_eq!(services.join(" "), expected, "{session}: {need}");
+    }
+}
+
+#[test]
+fn a_session_makes_no_other_credential_not_even_for_its_own_identity() {
+    let world = shop();
+    let ssh_key = crate::access::Login::SshKey(Fingerprint(bytes_of("another")));
+    for action in [
+        invite("lead", "code"),
+        change("lead", |lead| lead.add_login = Some(ssh_key)),
+        log_in("second", "another", None),
+    ] {
+        assert_ne!(world.asked("lead", action.clone()), "", "{action:?}");
+    }
+}
+
+#[test]
+fn events_say_what_root_did() {
+    let mut state = shop().state;
+    let root = Actor { caller: Some(Caller::Root), ..Actor::NOBODY };
+    for (name, actor, expected) in
+        [("a", Some(root), true), ("b", Some(actor("boss")), false), ("c", None, false)]
+    {
+        let command = Command { at: state.clock(), request: None, actor, action: secret(name) };
+        let events = state.apply(state.index() + 1, command).events;
+        assert_eq!(events[0].is_by_root, expected, "{name}");
+    }
+}
