@@ -731,14 +731,17 @@ pub struct Invitation {
     #[prost(uint64, tag = "2")]
     pub until: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessStep {
-    #[prost(oneof = "access_step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13")]
+    #[prost(
+        oneof = "access_step::Step",
+        tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 20, 21"
+    )]
     pub step: ::core::option::Option<access_step::Step>,
 }
 /// Nested message and enum types in `AccessStep`.
 pub mod access_step {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Step {
         #[prost(message, tag = "1")]
         Grant(super::Binding),
@@ -762,7 +765,96 @@ pub mod access_step {
         JwtLogin(super::JwtLogIn),
         #[prost(message, tag = "13")]
         TokenLogin(super::TokenLogIn),
+        #[prost(message, tag = "20")]
+        Request(super::AccessRequestStep),
+        #[prost(message, tag = "21")]
+        Apply(super::AccessBatch),
     }
+}
+/// What applying a policy file does: all of the steps, or none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessBatch {
+    /// It is refused unless this is still the policy's index.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<BatchStep>,
+}
+/// Those of `AccessStep` that a file can say.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BatchStep {
+    #[prost(oneof = "batch_step::Step", tags = "1, 2, 3, 4, 5")]
+    pub step: ::core::option::Option<batch_step::Step>,
+}
+/// Nested message and enum types in `BatchStep`.
+pub mod batch_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        Grant(super::Binding),
+        #[prost(message, tag = "2")]
+        Revoke(super::Binding),
+        #[prost(message, tag = "3")]
+        Identity(super::IdentityChange),
+        #[prost(message, tag = "4")]
+        Group(super::GroupChange),
+        #[prost(string, tag = "5")]
+        Remove(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRequestStep {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(oneof = "access_request_step::Step", tags = "2, 3")]
+    pub step: ::core::option::Option<access_request_step::Step>,
+}
+/// Nested message and enum types in `AccessRequestStep`.
+pub mod access_request_step {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "2")]
+        Open(super::WantedRole),
+        #[prost(message, tag = "3")]
+        Close(super::Decision),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The identity's ID.
+    #[prost(string, tag = "2")]
+    pub requester: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub wanted: ::core::option::Option<WantedRole>,
+    #[prost(uint64, tag = "4")]
+    pub until: u64,
+    /// Absent while it is open.
+    #[prost(message, optional, tag = "5")]
+    pub decision: ::core::option::Option<Decision>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WantedRole {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub role: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub names: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub lasts_secs: u64,
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Decision {
+    /// 1 approved, 2 denied, 3 withdrawn.
+    #[prost(uint32, tag = "1")]
+    pub verdict: u32,
+    /// Absent for a caller without an identity.
+    #[prost(string, optional, tag = "2")]
+    pub by: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentityChange {
@@ -1691,7 +1783,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -1738,6 +1830,11 @@ pub mod snapshot_record {
         Issuer(super::Issuer),
         #[prost(message, tag = "41")]
         ProgramSession(super::ProgramSession),
+        #[prost(message, tag = "60")]
+        AccessRequest(super::AccessRequest),
+        /// The entry that last changed rights or logins. Absent for 0.
+        #[prost(uint64, tag = "61")]
+        PolicyIndex(u64),
     }
 }
 /// A certificate that was issued.

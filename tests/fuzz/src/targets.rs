@@ -22,17 +22,19 @@ use vault::storage::keyring::Keyring;
 use vault::storage::log::{self, LogKey, Options};
 use vault::storage::node::Membership;
 use vault::storage::snapshot::read_records;
+use vault_core::access::PolicyFile;
 use vault_core::assignment::Facts;
 use vault_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use vault_core::labels::Labels;
 use vault_core::name::{SecretName, ServiceName, Target};
 use vault_core::template::{Asked, Effort, Subject, Template};
+use vault_core::time::Timestamp;
 
 /// A function that takes hostile bytes.
 pub type Hostile = fn(&[u8]);
 
 /// Every target with its name, and the golden vectors that it starts from.
-pub const ALL: [(&str, Hostile, &[&str]); 17] = [
+pub const ALL: [(&str, Hostile, &[&str]); 18] = [
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
     ("csr", request, &[]),
@@ -46,6 +48,7 @@ pub const ALL: [(&str, Hostile, &[&str]); 17] = [
     ("node", node, &["node", "sealed-file"]),
     ("object_id", object_id, &[]),
     ("pem", pem, &[]),
+    ("policy_file", policy_file, &[]),
     ("root", root, &[]),
     ("snapshot", snapshot, &["snapshot"]),
     ("strangers", strangers, &[]),
@@ -73,6 +76,16 @@ pub fn log_segment(data: &[u8]) {
         // Without the key nobody makes an entry; the golden log has one.
         assert!(recovered.entries.len() <= 1, "{} entries", recovered.entries.len());
     }
+}
+
+/// A policy file, and its tests. What is wrong is placed on a line that is there.
+pub fn policy_file(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let errors = match PolicyFile::parse(&text) {
+        Ok(file) => file.failures(&file, Timestamp::default()),
+        Err(error) => vec![error],
+    };
+    assert!(errors.iter().all(|error| (1..=text.lines().count()).contains(&error.line)));
 }
 
 /// A snapshot of the golden cluster.

@@ -1,8 +1,11 @@
 //! Who may do what (`docs/access.md`). A binding gives a role over some names; `Rights` is the one decision. Which rights a command
 //! needs stands in `state/rights`, which a call needs in `calls`.
 
+mod approval;
+mod batch;
 mod calls;
 mod explain;
+mod file;
 mod identity;
 mod issuer;
 mod jwt_login;
@@ -10,6 +13,7 @@ mod names;
 mod policy;
 mod program_sessions;
 mod refusal;
+mod request;
 mod rights;
 mod role;
 mod step;
@@ -18,6 +22,8 @@ mod trust;
 
 pub use calls::{CALLS, Call, Caller, Who, may};
 pub use explain::RightHolder;
+pub(crate) use file::{Fact, Said, UserLine};
+pub use file::{LineError, PolicyFile};
 pub use identity::{Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher};
 pub use issuer::{Issuer, IssuerKind, IssuerKindError, OidcClient};
 pub use jwt_login::{JwtLogin, JwtLoginError};
@@ -27,8 +33,9 @@ pub use names::{
 };
 pub use policy::{Credential, Policy};
 pub use refusal::{AccessRefusal, RefusalKind};
+pub use request::{AccessRequest, Decision, RequestStep, Verdict, Wanted};
 pub use rights::{Need, Rights};
 pub use role::{Kind, Role, Verb, WordError};
-pub use step::{IdentityChange, Step};
+pub use step::{Batch, IdentityChange, Step};
 pub use token::{Network, NetworkError, Token, TokenDigest};
 pub use trust::{JwtEntry, JwtRequest, note_of};

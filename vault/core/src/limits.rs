@@ -94,6 +94,20 @@ pub const PROGRAM_LOGINS: Rate = READS;
 pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
 /// Members that one change of a group names: the audit keeps all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
+/// A request for a role waits for an approval so long.
+pub const ACCESS_REQUEST_NS: u64 = 3_600 * 1_000_000_000;
+/// Requests of that last hour, open or not: of one identity, and of all.
+pub const IDENTITY_REQUESTS_MAX: usize = 10;
+pub const ACCESS_REQUESTS_MAX: usize = 5_000;
+/// What can be asked for at most. What is needed for longer is a grant.
+pub const REQUESTED_DAYS_MAX: u64 = 30;
+/// The reason of a request, with its escapes: the audit keeps all of it.
+pub const REASON_BYTES_MAX: usize = 200;
+/// A policy file goes in one call.
+pub const POLICY_FILE_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// Changes of one apply, and the bytes of their description: one record of the audit holds all of them.
+pub const PLAN_CHANGES_MAX: usize = 1_000;
+pub const PLAN_BYTES_MAX: usize = 60_000;
 /// Values of one read: the audit names all of them.
 pub const READ_VALUES_MAX: usize = 1_000;
 /// User IDs from here on are lent to tasks, and are never a person's.

@@ -31,12 +31,14 @@ use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
 mod access;
 mod backups;
+mod effects;
 mod held;
 mod issued;
 mod lock;
 mod members;
 mod needs;
 mod nodes;
+mod policy_file;
 mod read;
 mod recover;
 mod restore;
@@ -47,10 +49,12 @@ mod services;
 mod tasks;
 mod tokens;
 
+pub use effects::{Effect, Effects, RightChange, Sample};
 pub use held::Holder;
 pub use issued::{Issued, Revoked};
 use members::Members;
 pub use nodes::PlaceProof;
+pub use policy_file::{FactChange, Plan};
 pub use restore::Restoring;
 pub use secrets::Values;
 pub use tasks::Tasks;

@@ -12,6 +12,23 @@ impl Timestamp {
         Self(ns)
     }
 
+    /// Takes `2026-11-20T20:31:12Z`, or a day alone for its beginning. Years end before nanoseconds leave an `i64`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_suffix('Z').unwrap_or(text);
+        let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
+        let ([year, month, day], [hour, minute, second]) =
+            (numbers(date, '-')?, numbers(time, ':')?);
+        if !(1970..2262).contains(&year) || hour >= 24 || minute >= 60 || second >= 60 {
+            return None;
+        }
+        let parts = [(days(year, month, day)?, 86_400), (hour, 3_600), (minute, 60), (second, 1)];
+        let secs: u64 = parts.into_iter().map(|(count, secs)| count.saturating_mul(secs)).sum();
+        let at = Self(secs.saturating_mul(1_000_000_000));
+        // There is no 30 February.
+        let civil = Civil::from(at);
+        ((civil.year, civil.month, civil.day) == (year, month, day)).then_some(at)
+    }
+
     /// Nanoseconds since the start of 1970.
     pub const fn nanos(self) -> u64 {
         self.0
@@ -42,6 +59,33 @@ impl Timestamp {
     pub const fn plus(self, ns: u64) -> Self {
         Self(self.0.saturating_add(ns))
     }
+}
+
+/// A time as it is typed behind `--for`, in the largest unit that says it exactly: `90m`.
+pub fn lifetime(secs: u64) -> String {
+    let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
+    let (size, unit) =
+        units.into_iter().find(|(size, _)| secs.is_multiple_of(*size)).unwrap_or((1, 's'));
+    format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
+}
+
+fn numbers(text: &str, between: char) -> Option<[u64; 3]> {
+    let number = |part: &str| {
+        let is_number = part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
+        part.parse().ok().filter(|_| is_number)
+    };
+    text.split(between).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+/// Days since 1970, counted in years that begin in March, so that leap days come last.
+#[expect(
+    clippy::arithmetic_side_effects,
+    reason = "each has four digits at most, and the year is 1970 or later"
+)]
+fn days(year: u64, month: u64, day: u64) -> Option<u64> {
+    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
+    let leap_days = year / 4 - year / 100 + year / 400;
+    (year * 365 + leap_days + (153 * month + 2) / 5 + day).checked_sub(719_469)
 }
 
 /// A moment by the calendar, in UTC.

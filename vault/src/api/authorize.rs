@@ -40,7 +40,7 @@ fn terms(call: Call) -> Terms {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditTail | Call::AuditOpens => AUDIT_CALL_KIB,
-        Call::ConfigsList | Call::SecretsRead => PAGE_BYTES_MAX >> 10,
+        Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
     let longest = if call.who() == Some(Who::Login) { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };

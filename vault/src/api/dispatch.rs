@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 
 use proto::v1::{
     access_server, audit_server, backup_server, certificates_server, configs_server, events_server,
-    nodes_server, roots_server, secrets_server, services_server, swarm_server, tokens_server,
+    nodes_server, policy_server, requests_server, roots_server, secrets_server, services_server,
+    swarm_server, tokens_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -50,6 +51,8 @@ impl Service<Request<Body>> for Dispatch {
                 answer!(certificates_server::CertificatesServer)
             }
             roots_server::SERVICE_NAME => answer!(roots_server::RootsServer),
+            requests_server::SERVICE_NAME => answer!(requests_server::RequestsServer),
+            policy_server::SERVICE_NAME => answer!(policy_server::PolicyServer),
             events_server::SERVICE_NAME => answer!(events_server::EventsServer),
             backup_server::SERVICE_NAME => answer!(backup_server::BackupServer),
             audit_server::SERVICE_NAME => answer!(audit_server::AuditServer),

@@ -9,6 +9,8 @@ mod events;
 mod login;
 pub(crate) mod logs;
 mod nodes;
+mod policy;
+mod requests;
 mod roots;
 mod secrets;
 mod services;

@@ -115,6 +115,15 @@ pub enum Call {
     DispatcherAssignments,
     LogsListen,
     LogsPublish,
+    RequestsCreate,
+    RequestsList,
+    RequestsApprove,
+    RequestsDeny,
+    RequestsWithdraw,
+    PolicyExport,
+    PolicyPlan,
+    PolicyApply,
+    PolicyReach,
 }
 
 /// Who calls.
@@ -295,6 +304,15 @@ pub const CALLS: &[(Call, u16, &str, Who)] = &[
     (Call::DispatcherAssignments, 233, "/docker.swarmkit.v1.Dispatcher/Assignments", Who::Nodes),
     (Call::LogsListen, 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", Who::Nodes),
     (Call::LogsPublish, 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", Who::Nodes),
+    (Call::RequestsCreate, 340, "/coffer.v1.Requests/Create", Who::Known),
+    (Call::RequestsList, 341, "/coffer.v1.Requests/List", Who::Known),
+    (Call::RequestsApprove, 342, "/coffer.v1.Requests/Approve", Who::Right(Write, Access)),
+    (Call::RequestsDeny, 343, "/coffer.v1.Requests/Deny", Who::Right(Write, Access)),
+    (Call::RequestsWithdraw, 344, "/coffer.v1.Requests/Withdraw", Who::Known),
+    (Call::PolicyExport, 345, "/coffer.v1.Policy/Export", Who::Right(See, Access)),
+    (Call::PolicyPlan, 346, "/coffer.v1.Policy/Plan", Who::Right(See, Access)),
+    (Call::PolicyApply, 347, "/coffer.v1.Policy/Apply", Who::Right(Write, Access)),
+    (Call::PolicyReach, 348, "/coffer.v1.Policy/Reach", Who::Right(See, Access)),
 ];
 
 /// Calls of older versions, which nobody answers any more. Their numbers stand in old audit records.

@@ -35,6 +35,15 @@ impl Names {
         if fits { Ok(Self(text.to_ascii_lowercase().into())) } else { Err(NamesError) }
     }
 
+    /// Those that no other one covers: in order, and none of them twice.
+    pub(crate) fn widest(all: impl Iterator<Item = Self>) -> Vec<Self> {
+        let mut all: Vec<_> = all.collect();
+        // What covers others then stands right before them.
+        all.sort_by(|one, other| one.prefix().cmp(other.prefix()));
+        all.dedup_by(|next, kept| kept.covers(next.as_str()));
+        all
+    }
+
     /// Whether these are all names.
     pub fn is_all(&self) -> bool {
         &*self.0 == "*"
@@ -107,6 +116,11 @@ impl SubjectName {
     /// Of a group that a provider tells: the provider.
     pub fn issuer(&self) -> Option<&str> {
         self.0.split_once(':').map(|(issuer, _)| issuer).filter(|_| !self.is_built_in())
+    }
+
+    /// Whether it is a group whose members the policy does not list: a built-in one, or a provider's.
+    pub(super) fn has_members_elsewhere(&self) -> bool {
+        self.is_built_in() || self.issuer().is_some()
     }
 
     /// Both built-in groups.

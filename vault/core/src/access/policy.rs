@@ -12,8 +12,10 @@ use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, Names, SubjectName};
 use super::program_sessions::ProgramSessions;
 use super::refusal::AccessRefusal;
+use super::request::AccessRequest;
 use super::role::Role;
 use super::token::TokenDigest;
+use crate::id::ObjectId;
 use crate::time::Timestamp;
 
 /// What somebody shows to be taken for an identity.
@@ -35,6 +37,9 @@ pub struct Policy {
     bindings: OrdMap<SubjectName, Arc<[Binding]>>,
     /// Invariant: exactly those of `identities`.
     credentials: OrdMap<Credential, SubjectName>,
+    /// Some may have ended.
+    pub(super) requests: OrdMap<ObjectId, AccessRequest>,
+    pub(super) index: u64,
     binding_count: usize,
     session_count: usize,
     /// Invariant: that of each login by JWT is among them.
@@ -65,6 +70,8 @@ impl Policy {
             groups: OrdSet::new(),
             bindings: OrdMap::new(),
             credentials: OrdMap::new(),
+            requests: OrdMap::new(),
+            index: 0,
             binding_count: 0,
             session_count: 0,
             issuers: OrdMap::new(),

@@ -10,7 +10,7 @@ use super::identity::{Binding, FOREVER, Identity, Login, Session, Voucher};
 use super::names::{Names, SOCKET_GROUP, SubjectName, TLS_CA_GROUP};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
-use super::role::{Kind, Verb};
+use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
@@ -210,11 +210,7 @@ impl Rights {
             return vec![Names::all()];
         }
         let seeing = self.bindings().filter(|one| one.role.has(Verb::See, kind));
-        let mut names: Vec<Names> = seeing.map(|one| one.names.clone()).collect();
-        // What covers others then stands right before them.
-        names.sort_by(|one, other| one.prefix().cmp(other.prefix()));
-        names.dedup_by(|next, kept| kept.covers(next.as_str()));
-        names
+        Names::widest(seeing.map(|one| one.names.clone()))
     }
 
     /// Refuses a key that is no session, and an identity that is suspended or has ended.
@@ -267,7 +263,9 @@ impl Rights {
                 "{caller} may {verb} access within some names only. People, groups and bindings over '*' are for root and for admins over '*': ask one of them"
             )
         } else {
-            format!("{caller} may not {need}. To see who can help: coffer can-i {need} --explain")
+            let names = if kind.has_names() { name } else { "*" };
+            let asking = self.how_to_ask(*verb, *kind, names);
+            format!("{caller} may not {need}. To see who can help: coffer can-i {need} --explain{asking}")
         }))
     }
 
@@ -285,7 +283,8 @@ impl Rights {
             (Verb::See, Kind::Access) => format!("{caller} may not see people and their rights. For your own: coffer whoami"),
             (_, Kind::Access) => format!("{caller} may not change rights. Ask root, or an admin"),
             _ => format!(
-                "{caller} may not {verb} any {kind}. To see who can help, put its name into: coffer can-i {verb} {kind}/NAME --explain"
+                "{caller} may not {verb} any {kind}. To see who can help, put its name into: coffer can-i {verb} {kind}/NAME --explain{}",
+                self.how_to_ask(verb, kind, "NAME")
             ),
         }))
     }
@@ -294,6 +293,16 @@ impl Rights {
     pub fn not_found(&self, kind: Kind, reference: &str) -> AccessRefusal {
         let caller = self.caller();
         RefusalKind::NotFound.because(format!("{kind} {reference} not found, or not for {caller}"))
+    }
+
+    /// Only an identity can ask.
+    fn how_to_ask(&self, verb: Verb, kind: Kind, names: &str) -> String {
+        let role = Role::with(verb, kind).next().filter(|_| self.identity.is_some());
+        role.map_or_else(String::new, |role| {
+            format!(
+                ". To ask for it: coffer access request {role} '{names}' --for 1h --reason TEXT"
+            )
+        })
     }
 
     fn end_of(&self, need: &Need) -> Timestamp {

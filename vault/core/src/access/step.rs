@@ -13,6 +13,7 @@ use super::names::{IssuerName, SubjectName};
 use super::policy::{Credential, Policy};
 use super::program_sessions::ProgramSessions;
 use super::refusal::{AccessRefusal, RefusalKind};
+use super::request::RequestStep;
 use super::rights::Need;
 use super::role::{Kind, Verb};
 use super::token::{Token, TokenDigest};
@@ -39,6 +40,8 @@ pub enum Step {
     },
     /// An identity or a group, with its bindings.
     Remove(SubjectName),
+    Request(RequestStep),
+    Apply(Batch),
     /// The manager has verified that the SSH key signed for the session's key.
     Login {
         session: KeyDigest,
@@ -60,6 +63,14 @@ pub enum Step {
         token: TokenDigest,
         from: IpAddr,
     },
+}
+
+/// Steps that happen together, or not at all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The policy's index that they were planned for.
+    pub index: u64,
+    pub steps: Vec<Step>,
 }
 
 /// What changes about an identity. A new one is created by an invitation, or by its first login or token.
@@ -145,6 +156,8 @@ impl Policy {
                 own.into_iter().chain(given.flat_map(all_of)).collect()
             }
             Step::RemoveIssuer { .. } => vec![Need::of_all(Verb::Write, Kind::Cluster), everybody],
+            Step::Request(step) => self.needs_of_request(step, now),
+            Step::Apply(batch) => self.needs_of_batch(batch, now),
             // The key is the right.
             Step::Login { .. } | Step::Logout(_) | Step::JwtLogin(_) | Step::TokenLogin { .. } => {
                 Vec::new()
@@ -171,6 +184,8 @@ impl Policy {
             Step::Identity(change) => next.change_identity(change, now)?,
             Step::Group { name, add, remove } => next.change_group(name, add, remove)?,
             Step::Remove(name) => next.remove(name)?,
+            Step::Request(step) => next.change_request(step, now)?,
+            Step::Apply(batch) => next.take_batch(batch, now)?,
             Step::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
             Step::Logout(key) => next.log_out(key, now),
             Step::SetIssuer(issuer) => next.set_issuer(issuer)?,
@@ -183,7 +198,7 @@ impl Policy {
         Ok(next)
     }
 
-    fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
+    pub(super) fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
         let subject = self.subject(&binding.subject)?;
         if binding.until <= now {
             return Err(
@@ -367,11 +382,13 @@ impl Policy {
         self.retain_bindings(name, |_| false);
         self.programs.remove_of(name, |_| true);
         self.remove_identity(name);
-        self.remove_group(name);
-        self.change_identities(
-            |one| one.groups.contains(name),
-            |one| one.groups.retain(|group| group != name),
-        );
+        if self.has_group(name) {
+            self.remove_group(name);
+            self.change_identities(
+                |one| one.groups.contains(name),
+                |one| one.groups.retain(|group| group != name),
+            );
+        }
         Ok(())
     }
 
@@ -497,6 +514,8 @@ impl fmt::Display for Step {
                 remove.iter().try_for_each(|member| write!(out, " -{member}"))
             }
             Self::Remove(name) => write!(out, "remove {name}"),
+            Self::Request(step) => step.fmt(out),
+            Self::Apply(batch) => batch.fmt(out),
             Self::Login { code: Some(_), .. } => out.write_str("login by invitation"),
             Self::Logout(_) => out.write_str("logout"),
             Self::SetIssuer(issuer) => issuer.fmt(out),

@@ -135,7 +135,7 @@ impl Policy {
         )))
     }
 
-    pub(super) fn is_for_people(&self, issuer: &IssuerName) -> bool {
+    pub(crate) fn is_for_people(&self, issuer: &IssuerName) -> bool {
         self.issuer(issuer).is_some_and(|issuer| issuer.client.is_some())
     }
 

@@ -87,7 +87,9 @@ fn of_access(step: &access::Step) -> Level {
         Step::Group { name, add, remove } => is_told(name) || add.iter().chain(remove).any(is_told),
         Step::Remove(name) => is_told(name),
         Step::Login { .. } | Step::Logout(_) => false,
-        Step::SetIssuer(_)
+        Step::Request(_)
+        | Step::Apply(_)
+        | Step::SetIssuer(_)
         | Step::RemoveIssuer { .. }
         | Step::JwtLogin(_)
         | Step::TokenLogin { .. } => true,

@@ -6,6 +6,7 @@ use super::{State, no_version, not_found};
 use crate::access::{Policy, Step, SubjectName, TLS_CA_GROUP};
 use crate::cluster::ApiRoot;
 use crate::command::{Outcome, Refusal};
+use crate::feature::PIPELINES;
 use crate::id::ObjectId;
 use crate::versioned::{Class, VersionRef};
 
@@ -16,7 +17,12 @@ impl State {
     }
 
     pub(super) fn change_access(&mut self, step: &Step) -> Result<Outcome, Refusal> {
-        self.policy = Arc::new(self.policy.after(step, self.clock)?);
+        let mut next = self.policy.after(step, self.clock)?;
+        // Older managers keep no index, and all must agree on it.
+        if self.level() >= PIPELINES && step.outdates_plans() {
+            next.set_index(self.index);
+        }
+        self.policy = Arc::new(next);
         Ok(Outcome::Done)
     }
 

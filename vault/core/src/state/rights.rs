@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::State;
-use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Verb};
+use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
 use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
 use crate::feature::{PEOPLE, RIGHTS};
@@ -97,6 +97,9 @@ impl State {
 
     /// Refuses a command for which a right is missing.
     pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
+        if let Action::Access(Step::Request(step)) = action {
+            self.policy.require_author(step, rights, now)?;
+        }
         if rights.is_root() {
             return Ok(());
         }
@@ -141,7 +144,13 @@ impl State {
             return Some(Attribution { detail, ..login });
         }
         let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
-        Attribution::of(&rights, needs.first().and_then(|need| rights.binding_for(need)), detail)
+        let binding = needs.first().and_then(|need| rights.binding_for(need));
+        if let Action::Access(Step::Request(step)) = action {
+            let (detail, note) = self.policy.describe_request(step);
+            return Attribution::of(&rights, binding, detail)
+                .map(|one| Attribution { note, ..one });
+        }
+        Attribution::of(&rights, binding, detail)
     }
 
     /// An admin over `*` may make a manager, and so is as good as root.

@@ -171,9 +171,12 @@ impl Access for Daemon {
         } else {
             manager.act_for(context, Action::Access(step)).await?.index
         };
+        let mut own = state.policy().bindings_of(binding.subject.as_str()).iter();
+        let replaced = own.find(|one| one.is(&binding) && manager.now() < one.until);
         // Whoever may give it sees all of these.
         let mut answer = Response::new(v1::GrantResponse {
             index,
+            replaced_until: replaced.map(|one| end_to(one.until)),
             identities: count(state.policy().members(&binding.subject)),
             secrets: reached(&binding, Kind::Secret, state.secrets()),
             configs: reached(&binding, Kind::Config, state.configs()),

@@ -9,15 +9,14 @@ use vault_core::access::{
     Binding, FOREVER, JwtLogin, Kind, Login, Names, Need, Rights, Role, SubjectName, Verb,
 };
 use vault_core::id::NodeId;
-use vault_core::limits::{GROUP_CHANGE_MAX, TASK_USERS_FIRST};
-use vault_core::node;
+use vault_core::limits::GROUP_CHANGE_MAX;
 use vault_core::state::State;
 use vault_core::time::Timestamp;
 
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
 
-fn invalid(error: impl Display) -> Status {
+pub(super) fn invalid(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -74,20 +73,10 @@ pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Stat
     Ok(Need::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
 }
 
-/// `HOST:UID`. The host is looked up now: its name is a node's own word, its ID is not.
+/// `HOST:UID`.
 pub(super) fn user_from(state: &State, text: &str) -> Result<Login, Status> {
     let (host, uid) = split_user(text)?;
-    if uid == 0 || uid >= TASK_USERS_FIRST {
-        return Err(invalid(format_args!(
-            "user {uid} is root, or is lent to tasks: it cannot be an identity"
-        )));
-    }
-    match state.find_node(host).or_status()? {
-        node if node.role == node::Role::Manager => Ok(Login::User(node.id, uid)),
-        _ => Err(invalid(format_args!(
-            "{host} is a worker: only a manager's users can be identities"
-        ))),
-    }
+    state.user_login(host, uid).or_status()
 }
 
 /// As `login_to` says it, also of a node that is gone.

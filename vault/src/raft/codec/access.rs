@@ -1,18 +1,22 @@
 //! Identities, groups and bindings, and the steps that change them.
 
+mod requests;
+
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
 use proto::stored::access_step::Step as Stored;
 use proto::stored::snapshot_record::Record;
-use proto::stored::{self, login};
+use proto::stored::{self, batch_step, login};
 use vault_core::access::{
-    AccessRefusal, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation, Login,
-    Names, Policy, RefusalKind, Role, Session, Step, SubjectName,
+    AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
+    Login, Names, Policy, RefusalKind, Role, Session, Step, SubjectName,
 };
 use vault_core::access::{TokenDigest, Voucher};
 use vault_core::cluster::ApiRoot;
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::time::Timestamp;
+
+pub(super) use requests::request_from;
 
 use super::common::{sealed_from, sealed_to};
 use super::{CodecError, needed, trust};
@@ -23,10 +27,10 @@ pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
     let bindings = policy.bindings().map(|one| Record::Binding(binding_to(one)));
     let all = [Record::Policy(stored::Blank {})].into_iter().chain(groups).chain(identities);
-    (*policy != Policy::default())
-        .then(|| all.chain(bindings).chain(trust::records_of(policy)))
-        .into_iter()
-        .flatten()
+    let requests = policy.requests().map(|one| Record::AccessRequest(requests::request_to(one)));
+    let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
+    let all = all.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index);
+    (*policy != Policy::default()).then_some(all).into_iter().flatten()
 }
 
 pub(super) fn step_to(step: &Step) -> stored::AccessStep {
@@ -52,6 +56,11 @@ pub(super) fn step_to(step: &Step) -> stored::AccessStep {
             remove: texts(remove),
         }),
         Step::Remove(name) => Stored::Remove(name.to_string()),
+        Step::Request(step) => Stored::Request(requests::step_to(step)),
+        Step::Apply(Batch { index, steps }) => Stored::Apply(stored::AccessBatch {
+            index: *index,
+            steps: steps.iter().map(batch_step_to).collect(),
+        }),
         Step::Login { session, by, code } => Stored::Login(stored::LogIn {
             session: session.bytes().to_vec(),
             by: by.0.to_vec(),
@@ -95,6 +104,11 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             remove: subjects_from(&change.remove)?,
         },
         Stored::Remove(name) => Step::Remove(subject_from(&name)?),
+        Stored::Request(step) => Step::Request(requests::step_from(step)?),
+        Stored::Apply(stored::AccessBatch { index, steps }) => Step::Apply(Batch {
+            index,
+            steps: steps.into_iter().map(batch_step_from).collect::<Result<_, _>>()?,
+        }),
         Stored::Login(one) => Step::Login {
             session: key_from(&one.session)?,
             by: Fingerprint(digest(&one.by)?),
@@ -112,6 +126,29 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             from: one.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
         },
     })
+}
+
+fn batch_step_to(step: &Step) -> stored::BatchStep {
+    let step = match step_to(step).step {
+        Some(Stored::Grant(one)) => batch_step::Step::Grant(one),
+        Some(Stored::Revoke(one)) => batch_step::Step::Revoke(one),
+        Some(Stored::Identity(one)) => batch_step::Step::Identity(one),
+        Some(Stored::Group(one)) => batch_step::Step::Group(one),
+        Some(Stored::Remove(one)) => batch_step::Step::Remove(one),
+        _ => unreachable!("a plan has no other steps"),
+    };
+    stored::BatchStep { step: Some(step) }
+}
+
+fn batch_step_from(step: stored::BatchStep) -> Result<Step, CodecError> {
+    let step = step.step.map(|step| match step {
+        batch_step::Step::Grant(one) => Stored::Grant(one),
+        batch_step::Step::Revoke(one) => Stored::Revoke(one),
+        batch_step::Step::Identity(one) => Stored::Identity(one),
+        batch_step::Step::Group(one) => Stored::Group(one),
+        batch_step::Step::Remove(one) => Stored::Remove(one),
+    });
+    step_from(stored::AccessStep { step })
 }
 
 fn binding_to(binding: &Binding) -> stored::Binding {

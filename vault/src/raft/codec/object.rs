@@ -139,6 +139,8 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
         Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
         Record::Issuer(one) => state.policy().put_issuer(super::trust::issuer_from(one)?),
         Record::ProgramSession(one) => super::trust::restore_session(state.policy(), one)?,
+        Record::AccessRequest(one) => state.policy().put_request(access::request_from(one)?),
+        Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
     Ok(())

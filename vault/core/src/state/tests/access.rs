@@ -1,7 +1,9 @@
 //! Rights of people, judged where commands are applied: the holes that other vaults had, and what is worth more than it looks.
 
+mod files;
 mod logins;
 mod properties;
+mod requests;
 
 use pki::public::KeyDigest as SessionKey;
 use pki::ssh::Fingerprint;
@@ -273,7 +275,7 @@ fn a_refusal_names_the_missing_right_and_nothing_that_is_hidden() {
         (
             "ci",
             remove("shop-db"),
-            "ci may not remove secret/shop-db. To see who can help: coffer can-i remove secret/shop-db --explain",
+            "ci may not remove secret/shop-db. To see who can help: coffer can-i remove secret/shop-db --explain. To ask for it: coffer access request developer 'shop-db' --for 1h --reason TEXT",
         ),
         ("dev", remove("bank-db"), &format!("secret {hidden} not found, or not for dev")),
         (

@@ -3,9 +3,10 @@
 use pki::public::KeyDigest as SessionKey;
 use pki::ssh::Fingerprint;
 use vault_core::access::{
-    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Login, Names, RefusalKind, Role, Step,
-    SubjectName,
+    AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
+    Names, Policy, RefusalKind, RequestStep, Role, Step, SubjectName, Verdict, Wanted,
 };
+use vault_core::attribution::Note;
 use vault_core::cluster::ApiRoot;
 
 use super::*;
@@ -89,4 +90,40 @@ fn a_policy_comes_back_from_a_snapshot_as_it_was() {
     let bytes =
         records.flat_map(|record| stored::SnapshotRecord { record: Some(record) }.encode_to_vec());
     assert_golden("snapshot-policy", &bytes.collect::<Vec<_>>());
+}
+
+#[test]
+fn requests_and_applied_files_read_as_they_were_written_in_the_log_and_in_snapshots() {
+    let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
+    let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
+    let (role, names, reason) = (Role::Reader, Names::all(), Note::new("why"));
+    let wanted = Wanted { subject: alice.clone(), role, names, lasts_secs: 60, reason };
+    let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
+    let batch =
+        Batch { index: 7, steps: vec![Step::Grant(wanted.binding(FOREVER)), Step::Remove(alice)] };
+    for (name, step) in [
+        ("access-request", Step::Request(RequestStep::Open(id, wanted.clone()))),
+        ("access-request-close", Step::Request(RequestStep::Close(id, decision.clone()))),
+        ("access-apply", Step::Apply(batch)),
+    ] {
+        let action = Action::Access(step);
+        let command = Command { at: Timestamp::from_nanos(9), request: None, actor: None, action };
+        let stored = command_to(&command);
+        assert_golden(name, &stored.encode_to_vec());
+        assert!(
+            command_from(stored.clone(), vault_core::feature::PEOPLE).is_err(),
+            "{name} at level 11"
+        );
+        assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
+    }
+    let (mut policy, until) = (Policy::empty(), Timestamp::from_nanos(9));
+    policy.put_request(AccessRequest { id, requester, wanted, until, decision: Some(decision) });
+    policy.set_index(7);
+    let (mut restoring, mut bytes) = (Restoring::default(), Vec::new());
+    for record in super::super::access::records_of(&policy) {
+        bytes.extend(stored::SnapshotRecord { record: Some(record.clone()) }.encode_to_vec());
+        restore(record, &mut restoring).unwrap();
+    }
+    assert_golden("snapshot-requests", &bytes);
+    assert_eq!(*restoring.policy(), policy);
 }

@@ -4,8 +4,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
+use super::files::newest;
+use super::requests::{asking, closing};
 use super::*;
-use crate::access::Need;
+use crate::access::{Batch, Need, PolicyFile, Verdict as Closed};
 use crate::name::Folded;
 
 const PEOPLE_HERE: [&str; 4] = ["ann", "ben", "cat", "dan"];
@@ -43,7 +45,7 @@ fn access_action() -> impl Strategy<Value = Action> {
 
 /// A cluster that root has set up at random, with all secrets and services.
 fn world() -> impl Strategy<Value = World> {
-    let mut start = World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat());
+    let mut start = newest(World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat()));
     start.root(GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)));
     start.root([create(reading("a-web", &["a-x", "b"])), create(reading("b-web", &["B-z"]))]);
     let actions = prop::collection::vec(access_action(), 0..14);
@@ -111,9 +113,63 @@ fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
     named.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
 }
 
+/// What one of those who work together tries.
+#[derive(Clone, Debug)]
+enum Attempt {
+    Single(Action),
+    /// Asks for a role until an end, and each of them tries to approve it.
+    Request(Binding),
+    Batch(Vec<Action>),
+}
+
+fn singles() -> BoxedStrategy<Attempt> {
+    access_action().prop_map(Attempt::Single).boxed()
+}
+
+fn requests() -> BoxedStrategy<Attempt> {
+    some_binding().prop_map(Attempt::Request).boxed()
+}
+
+fn batches() -> BoxedStrategy<Attempt> {
+    prop::collection::vec(access_action(), 1..4).prop_map(Attempt::Batch).boxed()
+}
+
+impl World {
+    fn attempt(&mut self, session: &str, all: &[String], attempt: Attempt) -> Result<(), Refusal> {
+        let name = |world: &Self, session: &str| {
+            world
+                .rights(session)
+                .identity()
+                .map_or_else(|| "nobody".to_owned(), |one| one.name.to_string())
+        };
+        match attempt {
+            Attempt::Single(action) => self.by(session, action),
+            Attempt::Batch(actions) => {
+                let step = |action| if let Action::Access(step) = action { step } else { panic!() };
+                let (index, steps) =
+                    (self.state.policy().index(), actions.into_iter().map(step).collect());
+                self.by(session, Action::Access(Step::Apply(Batch { index, steps })))
+            }
+            Attempt::Request(Binding { role, names, until, .. }) => {
+                let (id, requester) = (format!("r{}", self.state.index()), name(self, session));
+                self.by(
+                    session,
+                    asking(&id, &format!("{requester} {role} {names}"), until.secs().min(300) - 1),
+                )?;
+                for other in all {
+                    let by = name(self, other);
+                    let approved = self.by(other, closing(&id, Closed::Approved, Some(&by)));
+                    assert!(approved.is_err() || by != requester, "{requester} approved their own");
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
 /// Ann and Ben work together, and log in with every invitation that they make.
-fn closed(bug: Option<Bug>) -> Result<(), String> {
-    let history = prop::collection::vec((any::<prop::sample::Index>(), access_action()), 1..12);
+fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
+    let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
         let mut sessions = vec!["ann".to_owned(), "ben".to_owned()];
         let all = |world: &World, sessions: &[String]| {
@@ -122,8 +178,8 @@ fn closed(bug: Option<Bug>) -> Result<(), String> {
         // Root's own invitations are not theirs.
         world.root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
         let before = all(&world, &sessions);
-        for (who, action) in history {
-            if world.by(&who.get(&sessions).clone(), action).is_ok() {
+        for (who, attempt) in history {
+            if world.attempt(who.get::<String>(&sessions), &sessions, attempt).is_ok() {
                 let new = format!("new-{}", sessions.len());
                 sessions
                     .extend(world.by(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new));
@@ -203,8 +259,74 @@ fn check<S: Strategy>(
 
 #[test]
 fn people_who_work_together_never_gain_what_none_of_them_had() {
-    assert_eq!(closed(None), Ok(()));
-    assert!(closed(Some(Bug::GrantOutlivesGranter)).is_err());
+    let mixed = prop_oneof![2 => singles(), 1 => requests(), 1 => batches()];
+    assert_eq!(closed(None, mixed.boxed()), Ok(()));
+    for (way, attempts) in
+        [("singles", singles()), ("requests", requests()), ("batches", batches())]
+    {
+        assert_eq!(closed(None, attempts.clone()), Ok(()), "{way}");
+        assert!(closed(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{way}");
+    }
+}
+
+#[test]
+fn applying_an_export_makes_one_policy_of_another_and_its_plan_names_each_gain_and_loss() {
+    let checked = check(None, (world(), world()), |(mut world, mut other)| {
+        for one in [&mut world, &mut other] {
+            one.root(PEOPLE_HERE.map(|name| change(name, |it| it.is_suspended = Some(false))));
+        }
+        let (before, file) = (world.clone(), other.export(None));
+        let plan = world.plan(None, &file).unwrap();
+        world.root([Action::Access(Step::Apply(plan.batch))]);
+        prop_assert_eq!(world.export(None), file.as_str());
+        prop_assert_eq!(world.plan(None, &file).unwrap().changes, []);
+        let named = questions().filter(|(_, kind, _)| kind.has_names());
+        for (verb, kind, name) in named {
+            let may = |world: &World| {
+                world
+                    .state
+                    .policy()
+                    .rights_of_subject(&subject("ann"), world.now)
+                    .may(verb, kind, name)
+            };
+            let is_told = |is_gain| {
+                plan.effects.listed.iter().any(|effect| {
+                    let it = &effect.change;
+                    (it.is_gain, it.kind, it.from) == (is_gain, kind, None)
+                        && it.verbs.contains(&verb)
+                        && it.names.covers(name)
+                        && !it.except.iter().any(|names| names.covers(name))
+                        && effect.subjects.first.iter().any(|one| one == "ann")
+                })
+            };
+            let (was, is) = (may(&before), may(&world));
+            prop_assert!(was == is || is_told(is), "{} {}/{} is not told", verb, kind, name);
+            prop_assert!(is || !is_told(true), "{} {}/{} is not gained", verb, kind, name);
+            prop_assert!(was || !is_told(false), "{} {}/{} is not lost", verb, kind, name);
+        }
+        Ok(())
+    });
+    assert_eq!(checked, Ok(()));
+}
+
+#[test]
+fn the_tests_of_a_file_answer_as_the_cluster_does() {
+    let checked = check(None, world(), |mut world| {
+        world.root([change("ann", |one| one.is_suspended = Some(false))]);
+        let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
+        let lines = |is_true: bool| {
+            let line = |(verb, kind, name): (Verb, Of, &str)| {
+                let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
+                format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))
+            };
+            PolicyFile::parse(&questions().map(line).collect::<Vec<_>>().join("\n")).unwrap()
+        };
+        let file = PolicyFile::parse(&world.export(None)).unwrap();
+        prop_assert_eq!(file.failures(&lines(true), world.now), []);
+        prop_assert_eq!(file.failures(&lines(false), world.now).len(), questions().count());
+        Ok(())
+    });
+    assert_eq!(checked, Ok(()));
 }
 
 #[test]

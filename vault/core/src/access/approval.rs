@@ -1,0 +1,250 @@
+//! The rules of requests. An approval is somebody else's grant with an end, so it needs what that grant needs; this file adds
+//! that the two are not the same identity, and that what is approved is what was asked for.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use super::identity::{Binding, Identity, Login};
+use super::names::SubjectName;
+use super::policy::Policy;
+use super::refusal::{AccessRefusal, RefusalKind};
+use super::request::{AccessRequest, Decision, RequestStep, Verdict, Wanted};
+use super::rights::{Need, Rights};
+use super::role::{Kind, Verb};
+use super::step::Step;
+use crate::attribution::Note;
+use crate::id::ObjectId;
+use crate::limits::{
+    ACCESS_REQUEST_NS, ACCESS_REQUESTS_MAX, IDENTITY_REQUESTS_MAX, REASON_BYTES_MAX,
+    REQUESTED_DAYS_MAX,
+};
+use crate::time::Timestamp;
+
+impl Wanted {
+    fn is_within(&self, rights: &Rights, now: Timestamp) -> bool {
+        rights.binding_for(&Need::to_grant(&self.binding(now))).is_some()
+    }
+}
+
+impl Policy {
+    /// All requests that are kept; those that have ended, too.
+    pub fn requests(&self) -> impl Iterator<Item = &AccessRequest> {
+        self.requests.values()
+    }
+
+    /// Adds a request, or replaces the one of its ID.
+    pub fn put_request(&mut self, request: AccessRequest) {
+        self.requests.insert(request.id, request);
+    }
+
+    /// The requests of the last hour that a caller may see, ordered by ID: its own, and those within names whose access it sees.
+    pub fn requests_for<'a>(
+        &'a self,
+        rights: &'a Rights,
+        after: Option<ObjectId>,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &'a AccessRequest> {
+        let behind = self.requests.range((after.map_or(Unbounded, Excluded), Unbounded));
+        behind.map(|(_, one)| one).filter(move |one| {
+            let is_seen = rights.identity().is_some_and(|own| own.id == one.requester)
+                || rights.may(Verb::See, Kind::Access, one.wanted.names.as_str());
+            is_seen && self.requester(one, now).is_some()
+        })
+    }
+
+    /// Up to `limit` identities that could approve a request now.
+    pub fn approvers(&self, wanted: &Wanted, now: Timestamp, limit: usize) -> Vec<SubjectName> {
+        let need = Need::to_grant(&wanted.binding(now));
+        let holders = self.holders(&need, now).map(|holder| holder.subject);
+        holders.filter(|name| !name.is_built_in() && *name != wanted.subject).take(limit).collect()
+    }
+
+    /// The policy after an approval at this moment. A binding that lasts longer already stays as it is.
+    pub fn with_approved(&self, wanted: &Wanted, now: Timestamp) -> Result<Self, AccessRefusal> {
+        let (mut next, binding) = (self.clone(), wanted.binding(now));
+        if !self.outlasts(&binding) {
+            next.grant(&binding, now)?;
+        }
+        Ok(next)
+    }
+
+    pub(super) fn needs_of_request(&self, step: &RequestStep, now: Timestamp) -> Vec<Need> {
+        let RequestStep::Close(id, decision) = step else { return Vec::new() };
+        let Some(request) = self.requests.get(id) else { return Vec::new() };
+        let binding = request.wanted.binding(now);
+        match decision.verdict {
+            Verdict::Approved => self.needs(&Step::Grant(binding), now),
+            Verdict::Denied => self.needs(&Step::Revoke(binding), now),
+            Verdict::Withdrawn => Vec::new(),
+        }
+    }
+
+    /// Refuses a step that is not its caller's to take, whatever the caller's rights: this holds for root, too.
+    pub(crate) fn require_author(
+        &self,
+        step: &RequestStep,
+        rights: &Rights,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        rights.require_login()?;
+        let own = rights.identity().map(|one| &one.name);
+        let (id, decision) = match step {
+            RequestStep::Open(_, wanted) if own != Some(&wanted.subject) => {
+                return denied("only an identity can ask for a role, and only for itself");
+            }
+            RequestStep::Open(_, wanted) if wanted.is_within(rights, now) => {
+                let grant = wanted.as_grant();
+                return denied(&format!(
+                    "you need no approval for this: coffer access grant {grant}"
+                ));
+            }
+            RequestStep::Open(..) => return Ok(()),
+            RequestStep::Close(id, decision) => (id, decision),
+        };
+        let mut seen = self.requests_for(rights, None, now);
+        let wanted = &seen.find(|one| one.id == *id).ok_or_else(|| no_request(*id))?.wanted;
+        let (subject, is_requester) = (&wanted.subject, own == Some(&wanted.subject));
+        match decision.verdict {
+            _ if decision.by.as_ref() != own => denied("nobody decides in the name of another"),
+            // The requester may be root on a manager, or be in a built-in group, and nothing would tell.
+            Verdict::Approved if own.is_none() => denied(&format!(
+                "an approval must come from an identity other than {subject}, and root and built-in groups have none. Log in, or grant it without an approval: coffer access grant {}",
+                wanted.as_grant()
+            )),
+            Verdict::Approved if is_requester => {
+                denied("you cannot approve your own request: another admin has to")
+            }
+            Verdict::Withdrawn if !is_requester => denied(&format!(
+                "only {subject} can withdraw this request. To refuse it: coffer access deny {id}"
+            )),
+            Verdict::Approved | Verdict::Denied | Verdict::Withdrawn => Ok(()),
+        }
+    }
+
+    pub(super) fn change_request(
+        &mut self,
+        step: &RequestStep,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        match step {
+            RequestStep::Open(id, wanted) => self.open_request(*id, wanted, now),
+            RequestStep::Close(id, decision) => self.close_request(*id, decision, now),
+        }
+    }
+
+    fn open_request(
+        &mut self,
+        id: ObjectId,
+        wanted: &Wanted,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let Wanted { subject, role, names, lasts_secs, reason } = wanted;
+        let identity = self.identity(subject.as_str());
+        let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
+        if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(lasts_secs) {
+            return invalid(format!(
+                "a request is for 1 s to {REQUESTED_DAYS_MAX} days. For longer, ask an admin for a grant"
+            ));
+        }
+        if reason.as_str().trim().is_empty() || reason.as_str().len() > REASON_BYTES_MAX {
+            return invalid(format!(
+                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters count as their escapes"
+            ));
+        }
+        if self.outlasts(&wanted.binding(now)) {
+            return invalid(format!("{subject} is already {role} over '{names}' for that long"));
+        }
+        let ended = self.requests().filter(|one| one.until <= now).map(|one| one.id);
+        for id in ended.collect::<Vec<_>>() {
+            self.requests.remove(&id);
+        }
+        // Closed ones count, too: asking and withdrawing in a loop would fill the audit.
+        let own = self.requests().filter(|one| one.requester == requester).count();
+        if own >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
+            return Err(RefusalKind::Full.because(format!(
+                "at most {IDENTITY_REQUESTS_MAX} requests an hour of one identity, and {ACCESS_REQUESTS_MAX} of all: wait, or ask an admin for a grant"
+            )));
+        }
+        if self.requests.contains_key(&id) {
+            return invalid(format!("request {id} exists, and cannot be changed"));
+        }
+        let (wanted, until) = (wanted.clone(), now.plus(ACCESS_REQUEST_NS));
+        self.put_request(AccessRequest { id, requester, wanted, until, decision: None });
+        Ok(())
+    }
+
+    fn close_request(
+        &mut self,
+        id: ObjectId,
+        decision: &Decision,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let request = self.requests.get(&id).cloned().ok_or_else(|| no_request(id))?;
+        let requester = self.requester(&request, now).ok_or_else(|| no_request(id))?;
+        if let Some(earlier) = &request.decision {
+            return invalid(format!("request {id} was {} already", earlier.verdict.as_str()));
+        }
+        if decision.verdict == Verdict::Approved {
+            if !requester.is_active(now) {
+                return Err(AccessRefusal { kind: RefusalKind::Invalid, ..requester.inactive() });
+            }
+            if self.could_grant(requester, &request.wanted, now) {
+                return invalid(format!(
+                    "{} can grant this without an approval, and might log in as the approver: it cannot be approved",
+                    requester.name
+                ));
+            }
+            *self = self.with_approved(&request.wanted, now)?;
+        }
+        self.put_request(AccessRequest { decision: Some(decision.clone()), ..request });
+        Ok(())
+    }
+
+    /// By any of its logins. Adding a login to an identity needs all the rights of that identity: so whoever cannot grant a
+    /// binding cannot make a login that approves it.
+    fn could_grant(&self, identity: &Identity, wanted: &Wanted, now: Timestamp) -> bool {
+        let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
+        let on_socket = users.map(|user| self.rights_of_user(Some(user.clone()), now));
+        // A session has the groups that its provider told.
+        let in_session = identity.sessions.iter().map(|one| self.rights_of_key(&one.key, now));
+        let mut all =
+            on_socket.chain(in_session).chain([self.rights_of_subject(&identity.name, now)]);
+        all.any(|rights| wanted.is_within(&rights, now))
+    }
+
+    /// Nobody if the request has ended, or its identity was removed.
+    fn requester(&self, request: &AccessRequest, now: Timestamp) -> Option<&Identity> {
+        let identity = self.identity(request.wanted.subject.as_str())?;
+        (identity.id == request.requester && now < request.until).then_some(identity)
+    }
+
+    fn outlasts(&self, binding: &Binding) -> bool {
+        let own = self.bindings_of(binding.subject.as_str());
+        own.iter().any(|one| one.is(binding) && one.until >= binding.until)
+    }
+
+    /// What the audit keeps of a step: all that was asked for, and the reason.
+    pub(crate) fn describe_request(&self, step: &RequestStep) -> (String, Note) {
+        let wanted = match step {
+            RequestStep::Open(_, wanted) => Some(wanted),
+            RequestStep::Close(id, _) => self.requests.get(id).map(|one| &one.wanted),
+        };
+        wanted.map_or_else(
+            || (step.to_string(), Note::NONE),
+            |wanted| (format!("{step}: {}", wanted.as_grant()), wanted.reason.clone()),
+        )
+    }
+}
+
+fn no_request(id: ObjectId) -> AccessRefusal {
+    RefusalKind::NotFound.because(format!(
+        "request {id} not found, or not for you. A request ends after an hour. See: coffer access requests"
+    ))
+}
+
+fn denied(text: &str) -> Result<(), AccessRefusal> {
+    Err(RefusalKind::Denied.because(text))
+}
+
+fn invalid(text: String) -> Result<(), AccessRefusal> {
+    Err(RefusalKind::Invalid.because(text))
+}

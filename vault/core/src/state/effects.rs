@@ -1,0 +1,205 @@
+//! Who gains and loses what, on which objects, between the policy and another one. It is shown, and decides nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::State;
+use crate::access::{
+    AccessRefusal, Binding, FOREVER, Kind, Names, Need, Policy, Rights, SubjectName, Verb,
+};
+use crate::name::{Folded, Named};
+use crate::table::Table;
+use crate::time::Timestamp;
+
+/// Effects in one answer: more than anybody reads.
+const EFFECTS_MAX: usize = 200;
+/// Pairs of bindings that are compared for one answer, so that it takes well under a second.
+const PAIRS_MAX: usize = 1_000_000;
+/// Objects that are looked at for one effect.
+const COUNTED_MAX: usize = 1_000;
+/// Identities and objects that one effect names.
+const SUBJECTS_NAMED: usize = 20;
+const OBJECTS_NAMED: usize = 5;
+
+/// Verbs on some names that are gained or lost.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RightChange {
+    pub is_gain: bool,
+    pub names: Names,
+    pub kind: Kind,
+    pub verbs: Vec<Verb>,
+    /// Narrower names on which nothing changes.
+    pub except: Vec<Names>,
+    /// Set if another binding gives the same until then. `FOREVER` if that one is wider, and so perhaps hidden.
+    pub from: Option<Timestamp>,
+    pub until: Timestamp,
+}
+
+/// The first few of something, and how many there are.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    pub first: Vec<String>,
+    pub count: usize,
+    /// Counting stopped: there may be more.
+    pub is_cut: bool,
+}
+
+/// A change of rights, and whom and what it touches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Effect {
+    pub change: RightChange,
+    /// Identities, and built-in groups.
+    pub subjects: Sample,
+    /// Nothing if the kind has no objects, or the reader may not see all of them.
+    pub objects: Option<Sample>,
+}
+
+/// All effects of a change, losses first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Effects {
+    pub listed: Vec<Effect>,
+    /// There are more.
+    pub is_cut: bool,
+}
+
+impl State {
+    /// What these subjects would gain and lose if `next` were the policy. A suspended identity counts as if it were resumed.
+    pub fn effects<'a>(
+        &self,
+        next: &Policy,
+        subjects: impl IntoIterator<Item = &'a SubjectName>,
+        reader: &Rights,
+        now: Timestamp,
+    ) -> Effects {
+        let mut found = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
+        let mut pairs = 0_usize;
+        for subject in subjects {
+            let (before, after) = (held(&self.policy, subject, now), held(next, subject, now));
+            let compared = if before == after { 1 } else { after.len().max(1) };
+            pairs = pairs.saturating_add(before.len().max(1).saturating_mul(compared));
+            if pairs > PAIRS_MAX {
+                break;
+            }
+            if before == after {
+                continue;
+            }
+            for change in beyond(&after, &before, true).chain(beyond(&before, &after, false)) {
+                found.entry(change).or_default().insert(subject);
+            }
+        }
+        let is_cut = pairs > PAIRS_MAX || found.len() > EFFECTS_MAX;
+        let listed = found.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
+            let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
+            let subjects = Sample { first, count: subjects.len(), is_cut: false };
+            Effect { objects: self.objects_of(&change, reader), subjects, change }
+        });
+        Effects { listed: listed.collect(), is_cut }
+    }
+
+    /// The secrets whose values a subject can get: by reading them, or through a service.
+    pub fn reach(
+        &self,
+        subject: &SubjectName,
+        reader: &Rights,
+        now: Timestamp,
+    ) -> Result<Vec<Effect>, AccessRefusal> {
+        reader.require(&Need::of_all(Verb::See, Kind::Access))?;
+        let mut bindings = held(&self.policy, subject, now);
+        bindings.retain(|one| {
+            [Verb::Read, Verb::Use].iter().any(|verb| one.role.has(*verb, Kind::Secret))
+        });
+        let effect = |names| {
+            let (verbs, except) = (vec![Verb::Read], Vec::new());
+            let change = RightChange {
+                is_gain: false,
+                names,
+                kind: Kind::Secret,
+                verbs,
+                except,
+                from: None,
+                until: FOREVER,
+            };
+            Effect {
+                objects: self.objects_of(&change, reader),
+                subjects: Sample::default(),
+                change,
+            }
+        };
+        Ok(Names::widest(bindings.into_iter().map(|one| one.names))
+            .into_iter()
+            .map(effect)
+            .collect())
+    }
+
+    fn objects_of(&self, change: &RightChange, reader: &Rights) -> Option<Sample> {
+        match change.kind {
+            kind if !reader.may(Verb::See, kind, change.names.as_str()) => None,
+            Kind::Secret => Some(sample(self.secrets(), change)),
+            Kind::Config => Some(sample(self.configs(), change)),
+            Kind::Service => Some(sample(self.services(), change)),
+            Kind::Node | Kind::Cluster | Kind::Access | Kind::Audit => None,
+        }
+    }
+}
+
+fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
+    let named = table.named_from(&Folded::of(change.names.prefix()), None);
+    let mut reached =
+        named.map(|(name, _)| name.as_str()).take_while(|name| change.names.covers(name));
+    let is_changed = |name: &&str| !change.except.iter().any(|names| names.covers(name));
+    let counted: Vec<_> = reached.by_ref().take(COUNTED_MAX).filter(is_changed).collect();
+    let first = counted.iter().take(OBJECTS_NAMED).map(ToString::to_string).collect();
+    Sample { first, count: counted.len(), is_cut: reached.next().is_some() }
+}
+
+/// The bindings of a subject and of its groups, none of them for longer than the identity lasts.
+fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
+    let identity = policy.identity(subject.as_str());
+    let end = identity.map_or(FOREVER, |one| one.until);
+    let subjects = [subject].into_iter().chain(identity.into_iter().flat_map(|one| &one.groups));
+    let bindings = subjects.flat_map(|name| policy.bindings_of(name.as_str()));
+    let capped = bindings.map(|one| Binding { until: one.until.min(end), ..one.clone() });
+    capped.filter(|one| now < one.until).collect()
+}
+
+/// What `these` give and `others` do not.
+fn beyond<'a>(
+    these: &'a [Binding],
+    others: &'a [Binding],
+    is_gain: bool,
+) -> impl Iterator<Item = RightChange> + 'a {
+    let new = these.iter().filter(|one| !others.contains(one));
+    new.flat_map(move |one| {
+        Kind::ALL.iter().flat_map(move |kind| on_kind(one, *kind, others, is_gain))
+    })
+}
+
+fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
+    let names = one.names.as_str();
+    // Nearly every role sees nodes and the cluster: that would stand in every plan.
+    let is_told =
+        |verb: &Verb| one.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
+    let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
+    for verb in Verb::ALL.iter().copied().filter(is_told) {
+        let covering = others.iter().filter(|other| other.allows(verb, kind, names));
+        let from = match covering.max_by_key(|other| other.until) {
+            Some(other) if other.until >= one.until => continue,
+            Some(other) if other.names == one.names => Some(other.until),
+            Some(_) => Some(FOREVER),
+            None => None,
+        };
+        by_start.entry(from).or_default().push(verb);
+    }
+    let change = |(from, verbs): (_, Vec<Verb>)| {
+        let gives_all = |other: &&Binding| {
+            let own = other.names.as_str();
+            other.until >= one.until
+                && one.names.covers(own)
+                && verbs.iter().all(|verb| other.allows(*verb, kind, own))
+        };
+        let except: BTreeSet<_> =
+            others.iter().filter(gives_all).map(|other| other.names.clone()).collect();
+        let (except, names) = (except.into_iter().collect(), one.names.clone());
+        RightChange { is_gain, names, kind, verbs, except, from, until: one.until }
+    };
+    by_start.into_iter().map(change).collect()
+}

@@ -1,0 +1,348 @@
+//! The policy as a file, and the plan that makes the policy what a file says. Planning changes nothing: its batch is judged and
+//! applied like any other command.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
+
+use super::{Effects, State};
+use crate::access::{
+    AccessRefusal, Batch, Binding, FOREVER, Fact, Identity, IdentityChange, Kind, Login, Names,
+    Need, Policy, PolicyFile, RefusalKind, Rights, Said, Step, SubjectName, UserLine, Verb,
+};
+use crate::command::{Actor, Refusal};
+use crate::id::{NodeId, ObjectId};
+use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
+use crate::node::Role;
+use crate::time::Timestamp;
+
+/// Notes of one plan that are about single lines.
+const LINE_NOTES_MAX: usize = 20;
+
+/// What applying a file would do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// One for each step of the batch.
+    pub changes: Vec<FactChange>,
+    pub batch: Batch,
+    pub effects: Effects,
+    /// What the reader should know besides.
+    pub notes: Vec<String>,
+    /// Why the caller may not apply it.
+    pub refusal: Option<AccessRefusal>,
+}
+
+/// A fact that comes, goes, or gets another end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FactChange {
+    /// As a line of a file. One of the two may be missing.
+    pub before: Option<String>,
+    pub after: Option<String>,
+    /// Where the file says it.
+    pub line: Option<usize>,
+    /// It goes, or ends earlier.
+    pub takes_away: bool,
+}
+
+/// A fact with its end in the cluster, and what the file says of it.
+type Difference = (Fact, Option<Timestamp>, Option<Said>);
+
+impl State {
+    /// The scope and the sorted lines of a file that describes the policy. Without names it is about all that the caller sees.
+    pub fn export_policy(
+        &self,
+        rights: &Rights,
+        mut scope: Vec<Names>,
+        now: Timestamp,
+    ) -> Result<(Vec<Names>, Vec<String>), AccessRefusal> {
+        if scope.is_empty() && !rights.may(Verb::See, Kind::Access, "*") {
+            scope = rights.visible(Kind::Access);
+        }
+        let mut facts = self.facts(rights, &scope, now)?;
+        self.leave_out_providers_people(&mut facts, |one| {
+            let mut bindings = self.policy.bindings_of(one.name.as_str()).iter();
+            one.until != FOREVER || !one.groups.is_empty() || bindings.any(|own| now < own.until)
+        });
+        let with_members: BTreeSet<_> =
+            self.policy.identities().flat_map(|one| &one.groups).collect();
+        let said = facts
+            .iter()
+            .filter(|(fact, _)| !matches!(fact, Fact::Group(name) if with_members.contains(name)));
+        let mut lines: Vec<_> = said.map(|(fact, until)| self.line_of(fact, *until)).collect();
+        lines.sort();
+        Ok((scope, lines))
+    }
+
+    /// What it takes to make the policy what a file says. New identities get their IDs from `new_id`.
+    pub fn plan_policy(
+        &self,
+        file: &PolicyFile,
+        actor: Option<&Actor>,
+        now: Timestamp,
+        mut new_id: impl FnMut() -> ObjectId,
+    ) -> Result<Plan, AccessRefusal> {
+        let rights = self.rights(actor, now);
+        let (differences, mut notes) = self.differences(file, &rights, now)?;
+        let (mut next, mut refusal) = (Policy::clone(&self.policy), None);
+        let (mut changes, mut steps) = (Vec::new(), Vec::new());
+        for difference in &differences {
+            let (change, step) = (self.change_of_fact(difference), step_of(difference, new_id()));
+            let needs = next.needs_in_batch(&step, now);
+            let missing = || needs.iter().find_map(|need| rights.require(need).err());
+            refusal = refusal.or_else(|| missing().map(|refusal| change.placed(refusal)));
+            next.take_in_batch(&step, now).map_err(|refusal| change.placed(refusal))?;
+            changes.push(change);
+            steps.push(step);
+        }
+        let batch = Batch { index: self.policy.index(), steps };
+        if batch.to_string().len() > PLAN_BYTES_MAX {
+            return Err(too_large(changes.len()));
+        }
+        let built_in = SubjectName::built_in();
+        let identities = self.policy.identities().chain(next.identities()).map(|one| &one.name);
+        let subjects: BTreeSet<_> = identities
+            .chain(&built_in)
+            .chain(self.policy.told_groups())
+            .chain(next.told_groups())
+            .collect();
+        let effects = self.effects(&next, subjects, &rights, now);
+        let manages =
+            |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
+        if manages(&rights)
+            && !manages(&Self { policy: Arc::new(next), ..self.clone() }.rights(actor, now))
+        {
+            notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
+        }
+        Ok(Plan { changes, batch, effects, notes, refusal })
+    }
+
+    /// A manager's user as a login. The host is looked up now: its name is a node's own word, its ID is not.
+    pub fn user_login(&self, host: &str, uid: u32) -> Result<Login, Refusal> {
+        let invalid = |text: String| Err(RefusalKind::Invalid.because(text).into());
+        if uid == 0 || uid >= TASK_USERS_FIRST {
+            return invalid(format!(
+                "user {uid} is root, or is lent to tasks: it cannot be an identity"
+            ));
+        }
+        match self.find_node(host)? {
+            node if node.role == Role::Manager => Ok(Login::User(node.id, uid)),
+            _ => invalid(format!("{host} is a worker: only a manager's users can be identities")),
+        }
+    }
+
+    /// What goes comes first, so that a name or a key is free before it is used again.
+    fn differences(
+        &self,
+        file: &PolicyFile,
+        rights: &Rights,
+        now: Timestamp,
+    ) -> Result<(Vec<Difference>, Vec<String>), AccessRefusal> {
+        let (mut present, mut wanted) = (self.facts(rights, &file.scope, now)?, file.facts.clone());
+        if wanted.is_empty() && file.scope.is_empty() && !present.is_empty() {
+            return Err(RefusalKind::Invalid.because(
+                "the file has no facts, so it would remove every identity, group and binding. Begin with: coffer access export",
+            ));
+        }
+        self.leave_out_providers_people(&mut present, |one| {
+            wanted.contains_key(&Fact::Identity(one.name.clone()))
+        });
+        for user in &file.users {
+            wanted.insert(
+                self.fact_of_user(user, &present)?,
+                Said { line: user.line, until: FOREVER },
+            );
+        }
+        let (mut coming, mut notes) = (Vec::new(), Vec::new());
+        for (fact, said) in wanted {
+            // A file says whole seconds.
+            if present.get(&fact).is_some_and(|until| until.secs() == said.until.secs()) {
+                present.remove(&fact);
+            } else if said.until <= now && matches!(fact, Fact::Grant(..)) {
+                notes.push(format!(
+                    "The grant in line {} has ended: you can delete that line.",
+                    said.line
+                ));
+            } else {
+                let before = present.remove(&fact);
+                coming.push((fact, before, Some(said)));
+            }
+        }
+        notes.truncate(LINE_NOTES_MAX);
+        notes.extend(present.keys().filter_map(|fact| self.note_on_tokens(fact)));
+        let going = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
+        let all: Vec<_> = going.chain(coming).collect();
+        if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
+    }
+
+    /// People whom an OIDC provider alone lets in come by themselves, so no file can list them all. To remove one would also
+    /// end its suspension: it would come back under a new name.
+    fn leave_out_providers_people(
+        &self,
+        facts: &mut BTreeMap<Fact, Timestamp>,
+        is_named: impl Fn(&Identity) -> bool,
+    ) {
+        let is_by_provider =
+            |login: &Login| login.issuer().is_some_and(|issuer| self.policy.is_for_people(issuer));
+        let people = self
+            .policy
+            .identities()
+            .filter(|one| !one.logins.is_empty() && one.logins.iter().all(is_by_provider));
+        for person in people.filter(|one| !is_named(one)) {
+            facts.remove(&Fact::Identity(person.name.clone()));
+            for login in &person.logins {
+                facts.remove(&Fact::Login(person.name.clone(), login.clone()));
+            }
+        }
+    }
+
+    /// No line shows a token, and they go with their identity.
+    fn note_on_tokens(&self, removed: &Fact) -> Option<String> {
+        let Fact::Identity(name) = removed else { return None };
+        let tokens = self.policy.identity(name.as_str())?.tokens.iter();
+        let ids = tokens.map(|token| token.digest.to_string()).collect::<Vec<_>>().join(", ");
+        (!ids.is_empty()).then(|| format!("Removing {name} also ends its tokens for good: {ids}. To keep them, add: identity {name}"))
+    }
+
+    /// One that is there already stays, also if its node is no manager any more.
+    fn fact_of_user(
+        &self,
+        user: &UserLine,
+        present: &BTreeMap<Fact, Timestamp>,
+    ) -> Result<Fact, AccessRefusal> {
+        let UserLine { line, name, host, uid } = user;
+        let node = NodeId::parse(host).ok().or_else(|| Some(self.find_node(host).ok()?.id));
+        let Some(node) = node else {
+            return Err(on_line(
+                *line,
+                "its host is no node of this cluster, or more than one. See: coffer node ls",
+            ));
+        };
+        let fact = Fact::Login(name.clone(), Login::User(node, *uid));
+        if !present.contains_key(&fact) {
+            self.user_login(host, *uid).map_err(|refusal| on_line(*line, refusal))?;
+        }
+        Ok(fact)
+    }
+
+    /// All that holds now within a scope, with its end.
+    fn facts(
+        &self,
+        rights: &Rights,
+        scope: &[Names],
+        now: Timestamp,
+    ) -> Result<BTreeMap<Fact, Timestamp>, AccessRefusal> {
+        for names in scope {
+            rights.require(&Need::new(Verb::See, Kind::Access, names.as_str()))?;
+        }
+        let is_within = |one: &&Binding| {
+            scope.is_empty() || scope.iter().any(|names| names.covers(one.names.as_str()))
+        };
+        let bindings =
+            self.policy.bindings().filter(|one| now < one.until).filter(is_within).cloned();
+        let mut facts: BTreeMap<_, _> = bindings
+            .map(|one| (Fact::Grant(one.subject, one.role, one.names), one.until))
+            .collect();
+        if !scope.is_empty() {
+            return Ok(facts);
+        }
+        rights.require(&Need::of_all(Verb::See, Kind::Access).to(
+            "use a file without a scope, which is about the whole cluster. Add a line such as: scope shop-*",
+        ))?;
+        facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
+        for identity in self.policy.identities() {
+            let name = || identity.name.clone();
+            facts.insert(Fact::Identity(name()), identity.until);
+            let groups = identity
+                .groups
+                .iter()
+                .map(|group| Fact::Member { group: group.clone(), member: name() });
+            let logins = identity.logins.iter().map(|login| Fact::Login(name(), login.clone()));
+            facts.extend(groups.chain(logins).map(|fact| (fact, FOREVER)));
+        }
+        Ok(facts)
+    }
+
+    fn change_of_fact(&self, (fact, before, said): &Difference) -> FactChange {
+        FactChange {
+            before: before.map(|until| self.line_of(fact, until)),
+            after: said.map(|said| self.line_of(fact, said.until)),
+            line: said.map(|said| said.line),
+            takes_away: said.map(|said| said.until) < *before,
+        }
+    }
+
+    fn line_of(&self, fact: &Fact, until: Timestamp) -> String {
+        let line = match fact {
+            Fact::Identity(name) => format!("identity {name}"),
+            Fact::Group(name) => format!("group {name}"),
+            Fact::Member { group, member } => format!("group {group} {member}"),
+            Fact::Login(name, Login::SshKey(key)) => format!("login {name} ssh {key}"),
+            Fact::Login(name, Login::User(node, uid)) => {
+                format!("login {name} user {}:{uid}", self.host_of(*node))
+            }
+            Fact::Login(name, Login::Jwt(login)) => format!("login {name} {login}"),
+            Fact::Grant(subject, role, names) => format!("grant {subject} {role} {names}"),
+        };
+        if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
+    }
+
+    /// The node's name if that leads back to it and is one plain word, else its ID.
+    fn host_of(&self, id: NodeId) -> String {
+        let is_clear = |host: &String| {
+            host.bytes().all(|byte| byte.is_ascii_graphic())
+                && NodeId::parse(host).is_err()
+                && self.find_node(host).is_ok_and(|found| found.id == id)
+        };
+        self.node(id)
+            .map(|node| node.hostname.clone())
+            .filter(is_clear)
+            .unwrap_or_else(|| id.to_string())
+    }
+}
+
+impl FactChange {
+    fn placed(&self, refusal: AccessRefusal) -> AccessRefusal {
+        let (text, before) = (refusal.text, self.before.as_deref().unwrap_or_default());
+        let place =
+            self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
+        refusal.kind.because(format!("{place}: {text}"))
+    }
+}
+
+fn step_of((fact, _, said): &Difference, id: ObjectId) -> Step {
+    let (until, comes) = (said.map_or(FOREVER, |said| said.until), said.is_some());
+    let identity = |name| IdentityChange::of(name, id);
+    let step = |change| Step::Identity(Box::new(change));
+    let group = |name, add, remove| Step::Group { name, add, remove };
+    match (fact.clone(), comes) {
+        (Fact::Identity(name), true) => {
+            step(IdentityChange { until: Some(until), ..identity(name) })
+        }
+        (Fact::Group(name), true) => group(name, Vec::new(), Vec::new()),
+        (Fact::Identity(name) | Fact::Group(name), false) => Step::Remove(name),
+        (Fact::Member { group: name, member }, true) => group(name, vec![member], Vec::new()),
+        (Fact::Member { group: name, member }, false) => group(name, Vec::new(), vec![member]),
+        (Fact::Login(name, login), true) => {
+            step(IdentityChange { add_login: Some(login), ..identity(name) })
+        }
+        (Fact::Login(name, login), false) => {
+            step(IdentityChange { remove_login: Some(login), ..identity(name) })
+        }
+        (Fact::Grant(subject, role, names), true) => {
+            Step::Grant(Binding { subject, role, names, until })
+        }
+        (Fact::Grant(subject, role, names), false) => {
+            Step::Revoke(Binding { subject, role, names, until })
+        }
+    }
+}
+
+fn on_line(line: usize, text: impl Display) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!("line {line}: {text}"))
+}
+
+fn too_large(count: usize) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!(
+        "this file makes {count} changes. One apply makes at most {PLAN_CHANGES_MAX}, in {PLAN_BYTES_MAX} bytes, so that the audit log holds them all: change the file in several steps"
+    ))
+}

@@ -1,0 +1,244 @@
+//! Policy files: their lines, their tests, their plans, and applying these.
+
+use super::requests::asking;
+use super::*;
+use crate::access::{AccessRefusal, PolicyFile, Token, TokenDigest as AccessToken};
+use crate::feature::PIPELINES;
+use crate::limits::{PLAN_CHANGES_MAX, POLICY_FILE_BYTES_MAX};
+
+/// The same at the level that knows requests and files.
+pub(super) fn newest(world: World) -> World {
+    World { state: rights::raised(world.state, PIPELINES), ..world }
+}
+
+impl World {
+    /// As a session sees it, or as root.
+    pub(super) fn export(&self, session: Option<&str>) -> String {
+        let rights = session.map_or_else(Rights::root, |session| self.rights(session));
+        let (scope, lines) = self.state.export_policy(&rights, Vec::new(), self.now).unwrap();
+        let all = scope.iter().map(|names| format!("scope {names}")).chain(lines);
+        all.map(|line| line + "\n").collect()
+    }
+
+    pub(super) fn plan(&self, session: Option<&str>, text: &str) -> Result<Plan, AccessRefusal> {
+        let (file, actor) = (PolicyFile::parse(text).unwrap(), session.map(actor));
+        self.state.plan_policy(&file, actor.as_ref(), self.now, || id_of("new"))
+    }
+
+    fn apply_file(&mut self, session: Option<&str>, text: &str) -> Result<(), Refusal> {
+        let batch = self.plan(session, text)?.batch;
+        self.apply(session.map(actor), Action::Access(Step::Apply(batch)))
+    }
+}
+
+#[test]
+fn what_is_wrong_with_a_file_is_said_with_its_line_and_without_its_text() {
+    let long = "#".repeat(POLICY_FILE_BYTES_MAX);
+    for (last, expected) in [
+        ("PASSWORD=hunter2", "expected a line that begins with"),
+        ("grant ann reader", "expected 'grant SUBJECT ROLE NAMES [until MOMENT]'"),
+        ("grant ann hunter2 a", "unknown role"),
+        ("grant ann reader a*", "names are '*'"),
+        ("grant ann reader a until 2027-02-30", "expected the end of the line"),
+        ("grant ann reader a # why", "lines of their own"),
+        ("grant anne reader a", "no identity or group anne"),
+        ("identity team", "line 2: team is a group"),
+        ("group red team", "team is a group"),
+        ("group tls-ca ann", "built-in group"),
+        ("identity ann until 2030-01-01", "line 1 says the same with another end"),
+        ("login ann token hunter2", "Tokens are secrets"),
+        ("login ann ssh hunter2", "ssh-keygen -lf"),
+        ("login ann jwt github ref=main", "repository_id"),
+        ("can ann use node", "node has no verb use"),
+        (&long, "at most"),
+    ] {
+        let text = format!("identity ann\r\n{last}\n\n# A team.\ngroup team ann\n");
+        let error = PolicyFile::parse(&text).unwrap_err();
+        let said = error.to_string();
+        assert!(error.line == 2 && said.contains(expected) && !said.contains("hunter2"), "{said}");
+    }
+    for (last, expected) in [("grant a reader b", "outside the scope"), ("group a", "grants only")]
+    {
+        assert!(
+            PolicyFile::parse(&format!("scope a-*\n{last}")).unwrap_err().text.contains(expected)
+        );
+    }
+}
+
+#[test]
+fn can_is_about_all_of_the_names_and_cannot_about_each() {
+    let facts = "group team ann\ngrant team reader a-b-*\ngrant ann admin * until 1970-01-02\n";
+    for (line, expected) in [
+        ("can ann read secret/a-b-*", ""),
+        ("can ann read secret/a-*", "ann cannot read 'secret/a-*': no grant gives that"),
+        ("cannot ann read secret/b-*", ""),
+        ("cannot ann read secret", "ann can read 'secret/a-b-*', by: grant team reader a-b-*"),
+        (
+            "cannot team read secret/A-B-c",
+            "team can read secret/a-b-c, by: grant team reader a-b-*",
+        ),
+        ("cannot ann write cluster", ""),
+        ("cannot anne read secret", "the file has no identity or group anne"),
+    ] {
+        let file = PolicyFile::parse(&format!("{facts}{line}")).unwrap();
+        let failed = file.failures(&file, Timestamp::parse("1970-01-02").unwrap());
+        let said: String = failed.into_iter().map(|error| error.text).collect();
+        assert!(
+            said.starts_with(expected) && said.is_empty() == expected.is_empty(),
+            "{line}: {said}"
+        );
+    }
+}
+
+#[test]
+fn each_kind_of_fact_is_applied_exported_and_removed() {
+    let mut world = newest(World::of(&[]));
+    let host = world.state.nodes().next().unwrap().hostname.clone();
+    let file = format!(
+        "grant team reader a-* until 2027-06-30T00:00:00Z\ngroup empty\ngroup team ann\nidentity ann\n\
+         identity ci\nidentity new until 2030-01-01T12:00:00Z\nlogin ann ssh {}\nlogin ann user {host}:1000\n\
+         login ci jwt github repository_id=1 environment=a%20b\n",
+        Fingerprint([1; 32])
+    );
+    world.apply_file(None, &file).unwrap();
+    assert_eq!(world.export(None), file);
+    // A group becomes an identity, and takes over a key.
+    let next = format!("identity team\nlogin team ssh {}\n", Fingerprint([1; 32]));
+    world.apply_file(None, &next).unwrap();
+    assert_eq!(world.export(None), next);
+    for (file, expected) in [
+        ("# Nothing.", "the file has no facts"),
+        ("\nlogin a user nowhere:1000", "line 2: its host is no node"),
+        (&format!("login a user {host}:0"), "line 1: user 0 is root"),
+        ("login a jwt corp sub=1", "line 1: "),
+    ] {
+        assert!(world.plan(None, file).unwrap_err().text.starts_with(expected), "{file}");
+    }
+}
+
+#[test]
+fn an_export_plans_no_change_and_an_ended_grant_is_none() {
+    let mut world = newest(shop());
+    world.root([
+        give("ci reader a", world.later(9).plus(5)),
+        change("dev", |one| one.is_suspended = Some(true)),
+    ]);
+    let file = world.export(None);
+    assert_eq!(world.plan(None, &file).unwrap().changes, []);
+    world.now = world.later(10);
+    let file = file.replace("until 1970-01-01T00:00:10Z", "until 1970-01-01T00:00:09Z");
+    let plan = world.plan(None, &file).unwrap();
+    assert!(plan.changes.is_empty() && plan.notes[0].contains("has ended"), "{plan:?}");
+}
+
+#[test]
+fn a_plan_is_refused_once_access_has_changed_but_not_for_sessions_and_secrets() {
+    let mut world = newest(shop());
+    let plan = world.plan(None, "scope shop-db\n").unwrap();
+    let apply = || Action::Access(Step::Apply(plan.batch.clone()));
+    world.root([log_in("again", "dev", None), secret("more")]);
+    world.by("ci", asking("r", "ci admin *", 1)).unwrap();
+    assert_eq!(world.asked("lead", apply()), "");
+    world.root([join("team", "dev")]);
+    assert!(world.asked("lead", apply()).starts_with("access has changed since the plan"));
+}
+
+#[test]
+fn below_level_12_no_index_is_kept_because_older_managers_keep_none() {
+    assert_eq!(shop().state.policy().index(), 0);
+}
+
+#[test]
+fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
+    let mut world = newest(shop());
+    let (all, own) = (world.export(None), world.export(Some("lead")));
+    assert!(
+        own.starts_with("scope shop-*\ngrant app reader shop-db\n") && !own.contains("boss"),
+        "{own}"
+    );
+    world.apply_file(Some("lead"), &own.replace("app reader", "app developer")).unwrap();
+    assert_eq!(world.export(None), all.replace("app reader", "app developer"));
+    for (file, expected) in [(all.as_str(), "scope shop-*"), ("scope bank-*", "may not see")] {
+        assert!(world.plan(Some("lead"), file).unwrap_err().text.contains(expected), "{file}");
+    }
+    let refusal = world.plan(Some("audit"), &own).unwrap().refusal.unwrap().text;
+    assert!(
+        refusal.starts_with("removing 'grant app developer shop-db': audit may not"),
+        "{refusal}"
+    );
+    assert!(world.apply_file(Some("audit"), &own).is_err());
+}
+
+#[test]
+fn all_steps_are_judged_by_the_rights_of_before_and_happen_together() {
+    let mut world = newest(shop());
+    let handover = "scope shop-*\ngrant dev admin shop-*\n";
+    assert!(
+        world.plan(Some("lead"), handover).unwrap().notes[0].contains("no longer change access")
+    );
+    let mut brief = world.clone();
+    world.apply_file(Some("lead"), handover).unwrap();
+    assert_eq!(world.export(Some("dev")), handover);
+
+    brief.root([give("lead admin shop-*", brief.later(60))]);
+    let before = brief.export(None);
+    let refusal = brief.plan(Some("lead"), handover).unwrap().refusal.unwrap().text;
+    assert!(refusal.starts_with("line 2: lead may write 'access/shop-*' only until"), "{refusal}");
+    assert!(brief.apply_file(Some("lead"), handover).is_err());
+    assert_eq!(brief.export(None), before);
+}
+
+#[test]
+fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
+    let mut world = newest(shop());
+    let token = Token {
+        digest: AccessToken([0xab; 32]),
+        until: world.later(60),
+        from: Vec::new(),
+        used_at: None,
+    };
+    world
+        .root([change("bot", |one| (one.add_token, one.is_suspended) = (Some(token), Some(true)))]);
+    let file = world.export(None);
+    world.apply_file(None, &file.replace("identity bot", "identity bot until 2030-01-01")).unwrap();
+    assert!(
+        world
+            .state
+            .policy()
+            .identity("bot")
+            .is_some_and(|one| one.is_suspended && one.tokens.len() == 1)
+    );
+    let plan = world.plan(None, &file.replace("identity bot", "")).unwrap();
+    assert!(
+        plan.changes[0].takes_away
+            && plan.notes[0].contains("ends its tokens for good: abababababab"),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn a_plan_names_the_objects_and_leaves_out_what_is_there_already() {
+    let world = newest(shop());
+    let file = world.export(Some("lead")) + "grant app reader shop-*\ngrant dev reader shop-*\n";
+    let effects = world.plan(Some("lead"), &file).unwrap().effects.listed;
+    let [secrets, _configs] = effects.as_slice() else { panic!("{effects:?}") };
+    assert_eq!(secrets.subjects.first, ["app"]);
+    assert_eq!(secrets.change.verbs, [Verb::See, Verb::Read]);
+    assert_eq!(secrets.objects.as_ref().unwrap().first, ["shop-key"]);
+}
+
+#[test]
+fn one_apply_has_no_more_changes_than_the_audit_holds() {
+    let world = newest(World::of(&[]));
+    let file = |count, width| {
+        world.export(None)
+            + &(0..count).map(|at| format!("identity a{at:0width$}\n")).collect::<Vec<_>>().concat()
+    };
+    assert_eq!(
+        world.plan(None, &file(PLAN_CHANGES_MAX, 4)).unwrap().changes.len(),
+        PLAN_CHANGES_MAX
+    );
+    for file in [file(PLAN_CHANGES_MAX + 1, 4), file(PLAN_CHANGES_MAX, 60)] {
+        assert!(world.plan(None, &file).unwrap_err().text.contains("in several steps"));
+    }
+}

@@ -1,0 +1,165 @@
+//! Requests for a role: who may close them, and what an approval gives.
+
+use super::files::newest;
+use super::*;
+use crate::access::{Decision, Login, RequestStep, Verdict, Wanted};
+use crate::attribution::Note;
+use crate::limits::IDENTITY_REQUESTS_MAX;
+
+fn asking_for(id: &str, text: &str, lasts_secs: u64, reason: &str) -> Action {
+    let Binding { subject, role, names, .. } = binding(text, FOREVER);
+    let wanted = Wanted { subject, role, names, lasts_secs, reason: Note::new(reason) };
+    Action::Access(Step::Request(RequestStep::Open(id_of(id), wanted)))
+}
+
+pub(super) fn asking(id: &str, text: &str, lasts_secs: u64) -> Action {
+    asking_for(id, text, lasts_secs, "incident 7")
+}
+
+pub(super) fn closing(id: &str, verdict: Verdict, by: Option<&str>) -> Action {
+    let decision = Decision { verdict, by: by.map(subject) };
+    Action::Access(Step::Request(RequestStep::Close(id_of(id), decision)))
+}
+
+fn approving(by: &str) -> Action {
+    closing("r", Verdict::Approved, Some(by))
+}
+
+/// `ci` has asked to read the shop's secrets for ten minutes.
+fn waiting() -> World {
+    let mut world = newest(shop());
+    world.by("ci", asking("r", "ci reader shop-*", 600)).unwrap();
+    world
+}
+
+#[track_caller]
+fn assert_says(refusal: &str, expected: &str) {
+    assert!(
+        refusal.contains(expected) && refusal.is_empty() == expected.is_empty(),
+        "{refusal:?}, expected {expected:?}"
+    );
+}
+
+#[test]
+fn an_approval_gives_what_was_asked_for_from_then_on_and_once() {
+    let mut world = waiting();
+    let reads = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
+    world.now = world.later(3_000);
+    assert!(!reads(&world));
+    let told = world.state.attribute(&actor("lead"), &approving("lead"), world.now).unwrap();
+    let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
+    assert_eq!((told.detail, told.note.as_str()), (detail, "incident 7"));
+    world.by("lead", approving("lead")).unwrap();
+    world.now = world.later(599);
+    assert!(reads(&world));
+    assert_says(&world.asked("boss", approving("boss")), "was approved already");
+    world.now = world.later(1);
+    assert!(!reads(&world));
+}
+
+#[test]
+fn a_request_is_closed_by_those_who_may_and_in_their_own_name() {
+    use Verdict::{Approved, Denied, Withdrawn};
+    let mut world = waiting();
+    world.root([give("app admin shop-*", world.later(60)), give("ops admin bank-*", FOREVER)]);
+    for (session, verdict, by, expected) in [
+        ("boss", Approved, "boss", ""),
+        ("ci", Approved, "ci", "cannot approve your own"),
+        ("ci", Approved, "lead", "in the name of another"),
+        ("app", Approved, "app", "cannot give anything that lasts longer"),
+        ("audit", Approved, "audit", "may not write"),
+        ("ops", Approved, "ops", "not found, or not for you"),
+        ("stranger", Approved, "lead", "not logged in"),
+        ("app", Denied, "app", ""),
+        ("audit", Denied, "audit", "may not write"),
+        ("ci", Withdrawn, "ci", ""),
+        ("lead", Withdrawn, "lead", "only ci can withdraw"),
+    ] {
+        assert_says(&world.asked(session, closing("r", verdict, Some(by))), expected);
+    }
+    let seen = |session| {
+        world.state.policy().requests_for(&world.rights(session), None, world.now).count()
+    };
+    assert_eq!(["ci", "lead", "audit", "dev", "ops"].map(seen), [1, 1, 1, 0, 0]);
+}
+
+#[test]
+fn nobody_approves_their_own_request_as_root_by_a_group_or_by_another_login() {
+    let node = NodeId::from_entropy([9; 17]);
+    let local =
+        |caller| Some(Actor { caller: Some(caller), uid: 1000, node: Some(node), ..Actor::NOBODY });
+    let mut world = waiting();
+    world.root([give("local:coffer admin *", FOREVER)]);
+    for caller in [Caller::Root, Caller::Operator] {
+        let refusal =
+            world.apply(local(caller), closing("r", Verdict::Approved, None)).unwrap_err();
+        assert_says(&refusal.to_string(), "must come from an identity other than ci");
+    }
+    world.root([change("ci", |one| one.add_login = Some(Login::User(node, 1000)))]);
+    let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
+    assert_says(&refusal.to_string(), "cannot approve your own");
+    assert_says(&world.asked("lead", approving("lead")), "might log in as the approver");
+
+    let mut world = waiting();
+    world.root([join("admins", "ci"), give("admins admin *", FOREVER)]);
+    assert_says(&world.asked("ci", approving("ci")), "cannot approve your own");
+    world.by("ci", invite("lead", "code")).unwrap();
+    world.by("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
+    assert_says(&world.asked("puppet", approving("lead")), "might log in as the approver");
+    assert_says(&world.asked("ci", asking("s", "ci reader bank-*", 60)), "you need no approval");
+}
+
+#[test]
+fn a_request_ends_after_an_hour_and_with_its_identity() {
+    let gone = |change: fn(&mut World), expected| {
+        let mut world = waiting();
+        change(&mut world);
+        assert_says(&world.asked("lead", approving("lead")), expected);
+    };
+    gone(|world| world.now = world.later(3_599), "");
+    gone(|world| world.now = world.later(3_600), "ends after an hour");
+    gone(|world| world.root([change("ci", |one| one.is_suspended = Some(true))]), "is suspended");
+    gone(|world| world.root([closing("r", Verdict::Denied, None)]), "was denied already");
+    gone(
+        |world| {
+            let namesake = change("ci", |one| {
+                (one.id, one.invite) = (id_of("new"), Some(CodeDigest([1; 32])))
+            });
+            world.root([Action::Access(Step::Remove(subject("ci"))), namesake]);
+        },
+        "not found",
+    );
+}
+
+#[test]
+fn a_request_is_for_oneself_cannot_be_changed_and_is_bounded() {
+    let mut world = waiting();
+    for (action, expected) in [
+        (asking("r", "ci admin *", 600), "cannot be changed"),
+        (asking("s", "dev admin *", 600), "only for itself"),
+        (asking("s", "ci deployer shop-*", 600), "is already deployer"),
+        (asking("s", "ci admin *", 0), "1 s to 30 days"),
+        (asking("s", "ci admin *", 30 * 86_400 + 1), "1 s to 30 days"),
+        (asking_for("s", "ci admin *", 1, " "), "needs a reason"),
+        (asking_for("s", "ci admin *", 1, &"a".repeat(201)), "needs a reason"),
+    ] {
+        assert_says(&world.asked("ci", action), expected);
+    }
+    for id in (1..IDENTITY_REQUESTS_MAX).map(|number| format!("r{number}")) {
+        world.by("ci", asking(&id, "ci admin *", 1)).unwrap();
+        world.by("ci", closing(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
+    }
+    assert_says(&world.asked("ci", asking("s", "ci admin *", 1)), "requests an hour");
+    assert_says(&world.asked("dev", asking("s", "dev admin *", 1)), "");
+    world.now = world.later(3_600);
+    world.by("ci", asking("s", "ci admin *", 1)).unwrap();
+    assert_eq!(world.state.policy().requests().count(), 1);
+}
+
+#[test]
+fn an_approval_shortens_no_binding() {
+    let mut world = waiting();
+    world.root([give("ci reader shop-*", FOREVER)]);
+    world.by("lead", approving("lead")).unwrap();
+    assert!(world.state.policy().bindings().all(|one| one.until == FOREVER));
+}

@@ -1,0 +1,127 @@
+//! `Policy`: access as a file. The core reads the file and makes the plan.
+
+use proto::v1;
+use proto::v1::policy_server::Policy;
+use tonic::{Request, Response, Status};
+use vault_core::access::{Names, PolicyFile, Step};
+use vault_core::command::Action;
+use vault_core::id::ObjectId;
+use vault_core::limits::SUBJECT_BINDINGS_MAX;
+use vault_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
+
+use super::subjects::{end_to, invalid, name_from};
+use crate::api::convert::{self, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::manager::{Manager, RequestContext};
+use crate::node::Daemon;
+use crate::os::entropy;
+
+#[tonic::async_trait]
+impl Policy for Daemon {
+    async fn export(
+        &self,
+        request: Request<v1::ExportPolicyRequest>,
+    ) -> Result<Response<v1::ExportPolicyResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let v1::ExportPolicyRequest { scope, after } = request.into_inner();
+        if scope.len() > SUBJECT_BINDINGS_MAX {
+            return Err(invalid(format_args!("a scope has at most {SUBJECT_BINDINGS_MAX} names")));
+        }
+        let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
+        let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
+        let ((scope, lines), mut page) = (exported.or_status()?, convert::Page::of(usize::MAX));
+        for line in lines.iter().filter(|line| **line > after) {
+            if !page.push(line, line.clone()) {
+                break;
+            }
+        }
+        let ((lines, next), index) = (page.finish(), view.state.policy().index());
+        Ok(Response::new(v1::ExportPolicyResponse { scope: texts(&scope), lines, next, index }))
+    }
+
+    async fn plan(
+        &self,
+        request: Request<v1::PlanPolicyRequest>,
+    ) -> Result<Response<v1::PolicyPlan>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let Plan { changes, batch, effects, notes, refusal } =
+            plan(&manager, &view.state, &context, &request.get_ref().file)?;
+        let change_to = |FactChange { before, after, takes_away, .. }| v1::FactChange {
+            before: before.unwrap_or_default(),
+            after: after.unwrap_or_default(),
+            takes_away,
+        };
+        Ok(Response::new(v1::PolicyPlan {
+            index: batch.index,
+            changes: changes.into_iter().map(change_to).collect(),
+            effects: effects.listed.into_iter().map(effect_to).collect(),
+            has_more_effects: effects.is_cut,
+            notes,
+            refusal: refusal.map(|refusal| refusal.text).unwrap_or_default(),
+        }))
+    }
+
+    async fn apply(
+        &self,
+        request: Request<v1::ApplyPolicyRequest>,
+    ) -> Result<Response<v1::AccessChanged>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let v1::ApplyPolicyRequest { file, index } = request.into_inner();
+        let Plan { batch, refusal, .. } = plan(&manager, &view.state, &context, &file)?;
+        if batch.steps.is_empty() {
+            return Ok(Response::new(v1::AccessChanged { index: view.state.index() }));
+        }
+        view.state.policy().require_index(index).or_status()?;
+        refusal.map_or(Ok(()), Err).or_status()?;
+        let index = manager.act_for(context, Action::Access(Step::Apply(batch))).await?.index;
+        Ok(Response::new(v1::AccessChanged { index }))
+    }
+
+    async fn reach(
+        &self,
+        request: Request<v1::ReachRequest>,
+    ) -> Result<Response<v1::ReachResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let reach =
+            view.state.reach(&name_from(&request.get_ref().subject)?, &rights, manager.now());
+        let effects = reach.or_status()?.into_iter().map(effect_to).collect();
+        Ok(Response::new(v1::ReachResponse { effects }))
+    }
+}
+
+fn plan(
+    manager: &Manager,
+    state: &State,
+    context: &RequestContext,
+    text: &str,
+) -> Result<Plan, Status> {
+    let file = PolicyFile::parse(text).map_err(invalid)?;
+    let new_id = || ObjectId::from_entropy(entropy::random());
+    state.plan_policy(&file, context.actor.as_ref(), manager.now(), new_id).or_status()
+}
+
+pub(super) fn effect_to(effect: Effect) -> v1::Effect {
+    let RightChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
+    let sample_to = |Sample { first, count, is_cut }| v1::Sample {
+        first,
+        count: u64::try_from(count).unwrap_or(u64::MAX),
+        is_cut,
+    };
+    v1::Effect {
+        is_gain,
+        subjects: Some(sample_to(effect.subjects)),
+        verbs: texts(&verbs),
+        kind: kind.to_string(),
+        names: if kind.has_names() { names.to_string() } else { String::new() },
+        except: texts(&except),
+        from: from.map(end_to),
+        until: end_to(until),
+        objects: effect.objects.map(sample_to),
+    }
+}
+
+fn texts(all: &[impl ToString]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,141 @@
+//! `Requests`: asking for a role, and deciding about it.
+
+use proto::v1;
+use proto::v1::requests_server::Requests;
+use tonic::{Request, Response, Status};
+use vault_core::access::{
+    AccessRequest, Decision, Names, RequestStep, Rights, Role, Step, Verdict, Wanted,
+};
+use vault_core::attribution::Note;
+use vault_core::command::Action;
+use vault_core::feature::{self, PIPELINES};
+use vault_core::id::ObjectId;
+use vault_core::state::State;
+use vault_core::time::Timestamp;
+
+use super::policy::effect_to;
+use super::subjects::{binding_to, invalid};
+use crate::api::convert::{self, nanos, request_context};
+use crate::api::errors::OrStatus as _;
+use crate::manager::{CallError, Manager, RequestContext};
+use crate::node::Daemon;
+use crate::os::entropy;
+
+/// Of those who could approve a request, so many are named.
+const APPROVERS_SHOWN: usize = 5;
+
+type Closed = Result<Response<v1::AccessRequest>, Status>;
+
+#[tonic::async_trait]
+impl Requests for Daemon {
+    async fn create(
+        &self,
+        request: Request<v1::CreateAccessRequest>,
+    ) -> Result<Response<v1::CreateAccessResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let v1::CreateAccessRequest { role, names, lasts_secs, reason } = request.into_inner();
+        let rights = manager.rights(&view.state, &context);
+        let identity = rights.identity().ok_or_else(|| {
+            Status::failed_precondition(
+                "only an identity can ask for a role, and this caller has none. See: coffer whoami",
+            )
+        })?;
+        let wanted = Wanted {
+            subject: identity.name.clone(),
+            role: Role::parse(&role).map_err(invalid)?,
+            names: Names::parse(&names).map_err(invalid)?,
+            lasts_secs,
+            reason: Note::new(&reason),
+        };
+        let approvers = view.state.policy().approvers(&wanted, manager.now(), APPROVERS_SHOWN);
+        let id = ObjectId::from_entropy(entropy::random());
+        let made = propose(&manager, context, &view.state, RequestStep::Open(id, wanted)).await?;
+        let approvers = approvers.iter().map(ToString::to_string).collect();
+        Ok(Response::new(v1::CreateAccessResponse { request: Some(made), approvers }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListAccessRequest>,
+    ) -> Result<Response<v1::ListRequestsResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
+        let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
+        let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
+        for one in state.policy().requests_for(&rights, after, now) {
+            if !page.push(one.id.as_str(), request_to(state, &rights, one, now)) {
+                break;
+            }
+        }
+        let (requests, next) = page.finish();
+        Ok(Response::new(v1::ListRequestsResponse { requests, next }))
+    }
+
+    async fn approve(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+        self.close_request(request, Verdict::Approved).await
+    }
+
+    async fn deny(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+        self.close_request(request, Verdict::Denied).await
+    }
+
+    async fn withdraw(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+        self.close_request(request, Verdict::Withdrawn).await
+    }
+}
+
+impl Daemon {
+    async fn close_request(
+        &self,
+        request: Request<v1::CloseAccessRequest>,
+        verdict: Verdict,
+    ) -> Closed {
+        let context = request_context(&request, &[])?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
+        let by = manager.rights(&view.state, &context).identity().map(|one| one.name.clone());
+        let step = RequestStep::Close(id, Decision { verdict, by });
+        propose(&manager, context, &view.state, step).await.map(Response::new)
+    }
+}
+
+/// Tries the step on a view first: asking needs no right, so what would be refused must not get into the log.
+async fn propose(
+    manager: &Manager,
+    context: RequestContext,
+    state: &State,
+    step: RequestStep,
+) -> Result<v1::AccessRequest, Status> {
+    let (RequestStep::Open(id, _) | RequestStep::Close(id, _)) = step;
+    let (step, rights, now) = (Step::Request(step), manager.rights(state, &context), manager.now());
+    let action = Action::Access(step.clone());
+    feature::permit(PIPELINES, state.level()).map_err(CallError::from)?;
+    state.judge(&rights, &action, now).or_status()?;
+    let next = state.policy().after(&step, now).or_status()?;
+    Box::pin(manager.act_for(context, action)).await?;
+    let request = next.requests().find(|one| one.id == id).expect("the step made or closed it");
+    Ok(request_to(state, &rights, request, now))
+}
+
+fn request_to(
+    state: &State,
+    rights: &Rights,
+    request: &AccessRequest,
+    now: Timestamp,
+) -> v1::AccessRequest {
+    let AccessRequest { id, wanted, until, decision, .. } = request;
+    let next = decision.is_none().then(|| state.policy().with_approved(wanted, now).ok()).flatten();
+    let effects = next.map(|next| state.effects(&next, [&wanted.subject], rights, now));
+    let closed_by = decision.as_ref().and_then(|one| one.by.as_ref());
+    v1::AccessRequest {
+        id: id.to_string(),
+        binding: Some(binding_to(&wanted.binding(now))),
+        lasts_secs: wanted.lasts_secs,
+        reason: wanted.reason.as_str().to_owned(),
+        until: nanos(*until),
+        status: decision.as_ref().map_or("open", |one| one.verdict.as_str()).to_owned(),
+        closed_by: closed_by.map(ToString::to_string).unwrap_or_default(),
+        effects: effects.unwrap_or_default().listed.into_iter().map(effect_to).collect(),
+    }
+}
