@@ -61,7 +61,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
         Command::Exec(args) => read::exec(&host()?, args).await,
-        Command::Access(command) => Box::pin(access::run(&host()?, command)).await,
+        Command::Access(command) => Box::pin(access::run(choice, command)).await,
         Command::Own(command) => Box::pin(login_command(choice, command)).await,
         Command::Config(command) => versioned::run(&host()?, Class::Config, command).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,

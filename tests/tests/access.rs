@@ -8,5 +8,7 @@ mod lasting;
 mod login;
 #[path = "access/people.rs"]
 mod people;
+#[path = "access/policy.rs"]
+mod policy;
 #[path = "access/story.rs"]
 mod story;

@@ -10,6 +10,8 @@ use vault_core::access::Verb;
 use vault_core::access::WordError;
 
 use super::ListArgs;
+use super::PolicyCommand;
+use super::RequestCommand;
 use super::duration;
 use super::moment;
 use super::moment::Moment;
@@ -124,6 +126,10 @@ pub(crate) enum AccessCommand {
         #[arg(value_name = "SUBJECT", required = true)]
         names: Vec<String>,
     },
+    #[command(flatten)]
+    Request(RequestCommand),
+    #[command(flatten)]
+    Policy(PolicyCommand),
     /// Show what each role may do
     #[command(after_help = "Example:\n  coffer access roles")]
     Roles,

@@ -1,7 +1,10 @@
 //! `coffer access`: identities, groups and bindings. The managers decide what is allowed; this only asks and tells.
 
+mod effects;
 mod list;
 pub(crate) mod own;
+mod policy;
+mod requests;
 mod roles;
 mod words;
 
@@ -16,16 +19,19 @@ use crate::args::AccessCommand;
 use crate::args::BindingArgs;
 use crate::args::GroupCommand;
 use crate::args::InviteArgs;
+use crate::args::PolicyCommand;
 use crate::args::UpdateIdentityArgs;
 use crate::client;
 use crate::client::Binding;
 use crate::client::Client;
+use crate::client::Effect;
 use crate::client::GrantResponse;
 use crate::client::IdentityChange;
 use crate::clock;
 use crate::commands::each;
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
+use crate::host::Choice;
 use crate::host::Host;
 use crate::human;
 use crate::out;
@@ -42,8 +48,13 @@ enum AccessError {
 }
 
 /// Runs one of the verbs.
-pub(crate) async fn run(host: &Host, command: AccessCommand) -> Result<(), Failure> {
+pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), Failure> {
+    // It asks no daemon, so that any context will do.
+    let is_offline = matches!(command, AccessCommand::Policy(PolicyCommand::Test { .. }));
+    let host = &if is_offline { choice.socket()? } else { choice.host()? };
     match command {
+        AccessCommand::Request(command) => Box::pin(requests::run(host, command)).await,
+        AccessCommand::Policy(command) => Box::pin(policy::run(host, command)).await,
         AccessCommand::Invite(args) => invite(host, args).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
             let until = end.seen_from(clock::now_ns()).unwrap_or(0);
@@ -60,10 +71,7 @@ pub(crate) async fn run(host: &Host, command: AccessCommand) -> Result<(), Failu
         AccessCommand::Resume { names } => suspend(host, &names, false).await,
         AccessCommand::Update(args) => update(host, args).await,
         AccessCommand::Group(command) => group(host, command).await,
-        AccessCommand::Rm { names } => {
-            let client = Client::connect(host).await?;
-            each::print_done(&names, async |name| client.remove_subject(name).await).await
-        }
+        AccessCommand::Rm { names } => remove(host, &names).await,
         AccessCommand::Roles => Ok(out::text(roles::screen())?),
         AccessCommand::LoginLine { addr, rotate, yes } => {
             login_line(host, addr.unwrap_or_default(), rotate, yes).await
@@ -115,6 +123,15 @@ async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Res
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This is for {people}. {}", fitting(&reach)))?;
     let (subject, what) = (&binding.subject, words::role_over_names(binding));
+    let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
+    if let Some(until) = reach.replaced_until.filter(is_later) {
+        let before = if until == 0 {
+            "had no end".to_owned()
+        } else {
+            format!("lasted until {}", words::end_cell(until))
+        };
+        out::progress(format_args!("This shortens the binding that {subject} has: it {before}."))?;
+    }
     if dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
@@ -165,7 +182,41 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         suspended: Some(suspended),
         ..IdentityChange::default()
     };
-    each::print_done(names, async |name| client.update_identity(change(name)).await).await
+    let done =
+        each::print_done(names, async |name| client.update_identity(change(name)).await).await;
+    if suspended {
+        what_to_rotate(&client, names).await.iter().try_for_each(out::progress)?;
+    }
+    done
+}
+
+async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let advice = what_to_rotate(&client, names).await;
+    let done = each::print_done(names, async |name| client.remove_subject(name).await).await;
+    advice.iter().try_for_each(out::progress)?;
+    done
+}
+
+/// For each who can get at a secret. A manager that does not tell keeps nobody from being locked out.
+async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
+    let mut advice = Vec::new();
+    for subject in subjects {
+        let reach = client.reach(subject).await.unwrap_or_default();
+        let is_there =
+            |one: &&Effect| one.objects.as_ref().is_some_and(|objects| objects.count > 0);
+        let lines = reach
+            .iter()
+            .filter(is_there)
+            .map(|one| format!("\n  {}{}", one.names, effects::objects(one)));
+        let lines: String = lines.collect::<Vec<_>>().concat();
+        advice.extend((!lines.is_empty()).then(|| {
+            format!(
+                "{subject} could get the values of these secrets; consider rotating them:{lines}"
+            )
+        }));
+    }
+    advice
 }
 
 async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {

@@ -1,0 +1,103 @@
+//! Calls about requests for a role, and about policy files. The answers are only shown, and so they are handed on as they come.
+
+use proto::v1;
+use proto::v1::policy_client::PolicyClient;
+use proto::v1::requests_client::RequestsClient;
+use vault_core::access::Names;
+use vault_core::access::Role;
+use vault_core::access::Verdict;
+use vault_core::id::ObjectId;
+
+use super::CallError;
+use super::Client;
+use super::not_understood;
+use crate::limits::PAGES_MAX;
+pub(crate) use proto::v1::AccessRequest;
+pub(crate) use proto::v1::Effect;
+pub(crate) use proto::v1::FactChange;
+pub(crate) use proto::v1::PolicyPlan;
+pub(crate) use proto::v1::Sample;
+
+impl Client {
+    /// The new request, and some who can approve it.
+    pub(crate) async fn request_role(
+        &self,
+        (role, names): (Role, &Names),
+        lasts_secs: u64,
+        reason: String,
+    ) -> Result<(AccessRequest, Vec<String>), CallError> {
+        let (role, names) = (role.to_string(), names.to_string());
+        let request = v1::CreateAccessRequest { role, names, lasts_secs, reason };
+        let answer = self.ask(RequestsClient::new(self.channel.clone()).create(request)).await?;
+        let made = answer.request.ok_or_else(|| not_understood("the request is missing"))?;
+        Ok((made, answer.approvers))
+    }
+
+    /// All requests that the caller may see, from all pages.
+    pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
+        let (mut found, mut after) = (Vec::new(), String::new());
+        for _ in 0..PAGES_MAX {
+            let request = v1::ListAccessRequest { limit: 0, after };
+            let page = self.ask(RequestsClient::new(self.channel.clone()).list(request)).await?;
+            found.extend(page.requests);
+            if page.next.is_empty() {
+                return Ok(found);
+            }
+            after = page.next;
+        }
+        Err(not_understood("the list of requests does not end"))
+    }
+
+    pub(crate) async fn close_request(
+        &self,
+        id: ObjectId,
+        verdict: Verdict,
+    ) -> Result<AccessRequest, CallError> {
+        let request = v1::CloseAccessRequest { id: id.to_string() };
+        let mut requests = RequestsClient::new(self.channel.clone());
+        match verdict {
+            Verdict::Approved => self.ask(requests.approve(request)).await,
+            Verdict::Denied => self.ask(requests.deny(request)).await,
+            Verdict::Withdrawn => self.ask(requests.withdraw(request)).await,
+        }
+    }
+
+    /// The scope and all lines, as of one moment: it begins again if access changes between two pages.
+    pub(crate) async fn export_policy(
+        &self,
+        scope: &[Names],
+    ) -> Result<(Vec<String>, Vec<String>), CallError> {
+        let scope: Vec<_> = scope.iter().map(ToString::to_string).collect();
+        let (mut lines, mut after, mut index) = (Vec::new(), String::new(), None);
+        for _ in 0..PAGES_MAX {
+            let request = v1::ExportPolicyRequest { scope: scope.clone(), after };
+            let page = self.ask(PolicyClient::new(self.channel.clone()).export(request)).await?;
+            if *index.get_or_insert(page.index) != page.index {
+                (lines, after, index) = (Vec::new(), String::new(), None);
+                continue;
+            }
+            lines.extend(page.lines);
+            if page.next.is_empty() {
+                return Ok((page.scope, lines));
+            }
+            after = page.next;
+        }
+        Err(not_understood("the policy does not end"))
+    }
+
+    /// The secrets that an identity or a group can get at.
+    pub(crate) async fn reach(&self, subject: &str) -> Result<Vec<Effect>, CallError> {
+        let request = v1::ReachRequest { subject: subject.to_owned() };
+        Ok(self.ask(PolicyClient::new(self.channel.clone()).reach(request)).await?.effects)
+    }
+
+    pub(crate) async fn plan_policy(&self, file: &str) -> Result<PolicyPlan, CallError> {
+        let request = v1::PlanPolicyRequest { file: file.to_owned() };
+        self.ask(PolicyClient::new(self.channel.clone()).plan(request)).await
+    }
+
+    pub(crate) async fn apply_policy(&self, file: &str, index: u64) -> Result<(), CallError> {
+        let request = v1::ApplyPolicyRequest { file: file.to_owned(), index };
+        self.ask(PolicyClient::new(self.channel.clone()).apply(request)).await.map(drop)
+    }
+}

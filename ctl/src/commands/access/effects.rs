@@ -1,0 +1,117 @@
+//! Who gains and loses what, as people and scripts read it.
+
+use serde_json::Value;
+use serde_json::json;
+
+use super::words;
+use crate::client::Effect;
+use crate::client::Sample;
+use crate::human;
+
+/// `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.
+pub(super) fn sentence(effect: &Effect) -> String {
+    let subjects = effect.subjects.clone().unwrap_or_default();
+    let verb = if effect.is_gain { "gain" } else { "lose" };
+    let ending = if subjects.count == 1 { "s" } else { "" };
+    let from = match effect.from {
+        None => String::new(),
+        Some(0) => " once a wider binding has ended".to_owned(),
+        Some(from) => format!(" from {}", human::to_the_second(from)),
+    };
+    let until = match effect.until {
+        until if until != 0 && effect.is_gain => format!(" until {}", human::to_the_second(until)),
+        _ => String::new(),
+    };
+    format!(
+        "{} {verb}{ending} {}{from}{until}{}",
+        listed(&subjects),
+        right(effect),
+        objects(effect)
+    )
+}
+
+/// `see, read on secret/shop-* except shop-db`.
+pub(super) fn right(effect: &Effect) -> String {
+    let Effect { verbs, kind, names, except, .. } = effect;
+    let slash = if names.is_empty() { "" } else { "/" };
+    let except =
+        if except.is_empty() { String::new() } else { format!(" except {}", except.join(", ")) };
+    format!("{} on {kind}{slash}{names}{except}", verbs.join(", "))
+}
+
+/// ` (today: shop-db, shop-key)`, if that is told.
+pub(super) fn objects(effect: &Effect) -> String {
+    effect
+        .objects
+        .as_ref()
+        .map(|objects| format!(" (today: {})", listed(objects)))
+        .unwrap_or_default()
+}
+
+fn listed(sample: &Sample) -> String {
+    let first = sample.first.join(", ");
+    let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
+    match (sample.count, more, sample.is_cut) {
+        (0, _, false) => "none".to_owned(),
+        (0, _, true) => "not counted".to_owned(),
+        (_, 0, false) => first,
+        (_, more, false) => format!("{first} and {more} more"),
+        (_, more, true) => format!("{first} and over {more} more"),
+    }
+}
+
+/// Effects in JSON.
+pub(super) fn fields(effects: &[Effect]) -> Value {
+    let sample =
+        |one: &Sample| json!({"First": one.first, "Count": one.count, "CountIsCut": one.is_cut});
+    let one = |effect: &Effect| {
+        json!({
+            "Gain": effect.is_gain,
+            "Subjects": effect.subjects.as_ref().map(sample),
+            "Verbs": effect.verbs,
+            "Kind": effect.kind,
+            "Names": effect.names,
+            "Except": effect.except,
+            "AtOnce": effect.from.is_none(),
+            "From": words::end_field(effect.from.unwrap_or(0)),
+            "Until": words::end_field(effect.until),
+            "Objects": effect.objects.as_ref().map(sample),
+        })
+    };
+    effects.iter().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_effect_says_who_what_when_and_on_which_objects() {
+        let sample = |first: &str, count, is_cut| {
+            Some(Sample { first: vec![first.to_owned()], count, is_cut })
+        };
+        let loss = Effect {
+            subjects: sample("ann", 1, false),
+            verbs: vec!["read".to_owned()],
+            kind: "audit".to_owned(),
+            until: 2 * human::NS_PER_SEC,
+            ..Effect::default()
+        };
+        assert_eq!(sentence(&loss), "ann loses read on audit");
+        let gain = Effect {
+            is_gain: true,
+            subjects: sample("ann", 3, false),
+            kind: "secret".to_owned(),
+            names: "a-*".to_owned(),
+            except: vec!["a-x".to_owned()],
+            from: Some(human::NS_PER_SEC),
+            objects: sample("a-y", 1_000, true),
+            ..loss
+        };
+        assert_eq!(
+            sentence(&gain),
+            "ann and 2 more gain read on secret/a-* except a-x from 1970-01-01T00:00:01Z \
+             until 1970-01-01T00:00:02Z (today: a-y and over 999 more)"
+        );
+    }
+}

@@ -1,0 +1,230 @@
+//! `coffer access export`, `plan`, `apply` and `test`. A file is read and tested here; the managers compare it with the cluster.
+
+use std::fs::File;
+use std::io;
+use std::io::IsTerminal as _;
+use std::io::Read as _;
+use std::path::Path;
+
+use serde_json::Value;
+use serde_json::json;
+use vault_core::access::LineError;
+use vault_core::access::Names;
+use vault_core::access::PolicyFile;
+use vault_core::limits::POLICY_FILE_BYTES_MAX;
+use vault_core::time::Timestamp;
+
+use super::AccessError;
+use super::count;
+use super::effects;
+use crate::args::PolicyCommand;
+use crate::client::Client;
+use crate::client::FactChange;
+use crate::client::PolicyPlan;
+use crate::clock;
+use crate::commands::versioned::confirm;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::lines::LineFormat;
+use crate::out;
+
+/// The cluster differs from the file, or a test does not hold.
+const CODE_DIFFERS: u8 = 2;
+/// Access has changed since the plan.
+const CODE_STALE: u8 = 3;
+
+/// A file that was read.
+struct Source {
+    name: String,
+    text: String,
+    file: PolicyFile,
+}
+
+/// Runs one of the verbs.
+pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failure> {
+    match command {
+        PolicyCommand::Export { scope } => export(host, &scope).await,
+        PolicyCommand::Plan { exit_code, format, file } => {
+            let format = LineFormat::parse(format.as_deref())?;
+            let plan = plan(host, &Source::read(&file.path)?).await?;
+            out::progress(format.render(&fields(&plan), || screen(&plan))?)?;
+            if exit_code && !plan.changes.is_empty() {
+                Err(Failure::said(CODE_DIFFERS))
+            } else {
+                Ok(())
+            }
+        }
+        PolicyCommand::Apply { index, yes, file } => {
+            apply(host, &Source::read(&file.path)?, index, yes).await
+        }
+        PolicyCommand::Test { file, tests } => test(
+            &Source::read(&file.path)?,
+            tests.as_deref().map(Source::read).transpose()?.as_ref(),
+        ),
+    }
+}
+
+impl Source {
+    fn read(path: &Path) -> Result<Self, Failure> {
+        let is_input = path == Path::new("-");
+        let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
+        // One byte more, so that a file that is too long is refused and not cut.
+        let (limit, mut bytes) =
+            (u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX), Vec::new());
+        let read = if is_input {
+            io::stdin().take(limit).read_to_end(&mut bytes)
+        } else {
+            File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes))
+        };
+        read.map_err(|error| {
+            Failure::new(format_args!("cannot read {name}: {}", human::os_error(&error)))
+        })?;
+        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let file = PolicyFile::parse(&text)
+            .map_err(|error| Failure::new(format_args!("{name}: {error}")))?;
+        Ok(Self { name, text, file })
+    }
+
+    /// A line for each test of this file that does not hold under the facts of another, or of itself.
+    fn failures_under(&self, policy: &Self) -> Vec<String> {
+        let now = Timestamp::from_nanos(clock::now_ns().unsigned_abs());
+        let placed = |error: LineError| format!("{}: {error}", self.name);
+        policy.file.failures(&self.file, now).into_iter().map(placed).collect()
+    }
+}
+
+async fn export(host: &Host, scope: &[Names]) -> Result<(), Failure> {
+    let (scope, lines) = Client::connect(host).await?.export_policy(scope).await?;
+    let scope = scope.iter().map(|names| format!("scope {names}"));
+    Ok(scope.chain(lines).try_for_each(out::line)?)
+}
+
+fn test(policy: &Source, tests: Option<&Source>) -> Result<(), Failure> {
+    if let Some((name, line)) = tests.and_then(|one| Some((&one.name, one.file.first_fact_line()?)))
+    {
+        return Err(Failure::new(format_args!(
+            "{name}: line {line}: a file of tests has only 'can' and 'cannot' lines"
+        )));
+    }
+    let sources = || [policy].into_iter().chain(tests);
+    let all: usize = sources().map(|one| one.file.test_count()).sum();
+    if all == 0 {
+        return Err(Failure::new(
+            "there is nothing to test. Add lines such as: can alice read secret/shop-db",
+        ));
+    }
+    let failures: Vec<_> = sources().flat_map(|one| one.failures_under(policy)).collect();
+    failures.iter().try_for_each(out::progress)?;
+    out::progress(format_args!("{} passed, {} failed.", all - failures.len(), failures.len()))?;
+    if failures.is_empty() { Ok(()) } else { Err(Failure::said(CODE_DIFFERS)) }
+}
+
+/// A file whose own tests fail is not planned.
+async fn plan(host: &Host, source: &Source) -> Result<PolicyPlan, Failure> {
+    let failures = source.failures_under(source);
+    if !failures.is_empty() {
+        return Err(Failure::new(failures.join("\n")));
+    }
+    Ok(Client::connect(host).await?.plan_policy(&source.text).await?)
+}
+
+async fn apply(host: &Host, source: &Source, index: Option<u64>, yes: bool) -> Result<(), Failure> {
+    let planned = plan(host, source).await?;
+    // What this says is the warning: without a reader, nothing is applied.
+    out::line(screen(&planned))
+        .map_err(|error| Failure::new(format_args!("cannot show the plan: {error}")))?;
+    if planned.changes.is_empty() {
+        return Ok(());
+    }
+    if index.is_some_and(|index| index != planned.index) {
+        return Err(stale());
+    }
+    if !planned.refusal.is_empty() {
+        return Err(Failure::new("nothing was changed: you may not apply this plan"));
+    }
+    if !yes && planned.changes.iter().any(|change| change.takes_away) {
+        if !io::stdin().is_terminal() {
+            return Err(Failure::new(
+                "nothing was changed: this plan takes something away, and standard input is not a terminal; give -y (--yes) if it is meant",
+            ));
+        }
+        if !confirm::is_confirmed(host, "This takes something away. Apply it?") {
+            return Err(AccessError::Cancelled.into());
+        }
+    }
+    // The connection of before has ended if the question was open for long.
+    let client = Client::connect(host).await?;
+    match client.apply_policy(&source.text, planned.index).await {
+        Ok(()) => Ok(out::progress("Applied.")?),
+        Err(error) => {
+            let is_stale = |now: PolicyPlan| now.index != planned.index && !now.changes.is_empty();
+            Err(if client.plan_policy(&source.text).await.is_ok_and(is_stale) {
+                stale()
+            } else {
+                error.into()
+            })
+        }
+    }
+}
+
+fn stale() -> Failure {
+    Failure::new(
+        "nothing was changed: access has changed since the plan. Run 'coffer access plan' again",
+    )
+    .with_code(CODE_STALE)
+}
+
+fn screen(plan: &PolicyPlan) -> String {
+    let mut parts = Vec::new();
+    if !plan.changes.is_empty() {
+        let mut effects: Vec<_> = plan.effects.iter().map(effects::sentence).collect();
+        if plan.has_more_effects {
+            effects.push("... and more, which are not listed".to_owned());
+        } else if effects.is_empty() {
+            effects.push("No identity gains or loses a right.".to_owned());
+        }
+        parts.extend([
+            plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"),
+            effects.join("\n"),
+        ]);
+    }
+    let refusal =
+        (!plan.refusal.is_empty()).then(|| format!("You may not apply this: {}", plan.refusal));
+    let notes = plan.notes.iter().cloned().chain(refusal).chain([summary(plan)]);
+    parts.push(notes.collect::<Vec<_>>().join("\n"));
+    parts.join("\n\n")
+}
+
+fn change_line(FactChange { before, after, .. }: &FactChange) -> String {
+    match (before.as_str(), after.as_str()) {
+        ("", after) => format!("+ {after}"),
+        (before, "") => format!("- {before}"),
+        (before, after) => {
+            let end = before.rsplit_once(" until ").map_or("no end", |(_, end)| end);
+            format!("~ {after} (was: {end})")
+        }
+    }
+}
+
+fn summary(plan: &PolicyPlan) -> String {
+    if plan.changes.is_empty() {
+        return "No changes: access is as the file says.".to_owned();
+    }
+    let taking = plan.changes.iter().filter(|change| change.takes_away).count();
+    let all = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
+    format!("{all}, {taking} taking something away. Index: {}", plan.index)
+}
+
+fn fields(plan: &PolicyPlan) -> Value {
+    let said = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let change = |one: &FactChange| json!({"Before": said(&one.before), "After": said(&one.after), "TakesAway": one.takes_away});
+    json!({
+        "Index": plan.index,
+        "Changes": plan.changes.iter().map(change).collect::<Value>(),
+        "Effects": effects::fields(&plan.effects),
+        "MoreEffects": plan.has_more_effects,
+        "Notes": plan.notes,
+        "Refusal": said(&plan.refusal),
+    })
+}

@@ -1,0 +1,151 @@
+//! `coffer access request`, `requests`, `approve`, `deny` and `withdraw`.
+
+use std::io;
+use std::io::IsTerminal as _;
+
+use vault_core::access::Verdict;
+use vault_core::id::ObjectId;
+use vault_core::time::lifetime;
+
+use super::AccessError;
+use super::effects;
+use super::words;
+use crate::args::ListArgs;
+use crate::args::RequestArgs;
+use crate::args::RequestCommand;
+use crate::client::AccessRequest;
+use crate::client::Client;
+use crate::commands::versioned::confirm;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::listing::Column;
+use crate::listing::Format;
+use crate::listing::Listing;
+use crate::listing::Row;
+use crate::listing::hidden;
+use crate::listing::shown;
+use crate::objects::Labels;
+use crate::out;
+
+const COLUMNS: &[Column] = &[
+    shown("ID", "ID"),
+    shown("Requester", "REQUESTER"),
+    shown("Role", "ROLE"),
+    shown("Names", "NAMES"),
+    shown("For", "FOR"),
+    shown("Status", "STATUS"),
+    shown("Reason", "REASON"),
+    hidden("ClosedBy", "CLOSED BY"),
+    hidden("Ends", "ENDS"),
+    hidden("Adds", "ADDS"),
+];
+
+/// Runs one of the verbs.
+pub(super) async fn run(host: &Host, command: RequestCommand) -> Result<(), Failure> {
+    match command {
+        RequestCommand::Request(args) => create(host, args).await,
+        RequestCommand::Requests(args) => list(host, &args).await,
+        RequestCommand::Approve { yes, request } => approve(host, request.id, yes).await,
+        RequestCommand::Deny(request) => close(host, request.id, Verdict::Denied).await,
+        RequestCommand::Withdraw(request) => close(host, request.id, Verdict::Withdrawn).await,
+    }
+}
+
+async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
+    let RequestArgs { lasts_ns, reason, quiet, role, names } = args;
+    let lasts_secs = lasts_ns / human::NS_PER_SEC.unsigned_abs();
+    let client = Client::connect(host).await?;
+    let (request, approvers) = client.request_role((role, &names), lasts_secs, reason).await?;
+    if quiet {
+        return Ok(out::line(request.id)?);
+    }
+    let next = if approvers.is_empty() {
+        let subject = request.binding.clone().unwrap_or_default().subject;
+        format!(
+            "No other identity is admin over these names for that long, so nobody can approve it.\n\
+             Root on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
+            lifetime(lasts_secs)
+        )
+    } else {
+        let (who, until) = (approvers.join(", "), human::to_the_second(request.until));
+        format!(
+            "Who can approve it, until {until}: {who}. Send them:\n\n    coffer access approve {}",
+            request.id
+        )
+    };
+    Ok(out::line(format_args!("{}\n{next}", screen(&request)))?)
+}
+
+async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let mut requests = Client::connect(host).await?.requests().await?;
+    requests.sort_by_key(|one| std::cmp::Reverse(one.until));
+    let rows = requests.iter().map(row).collect();
+    out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?;
+    for one in requests.iter().filter(|one| format == Format::Table && one.status == "open") {
+        out::line(format_args!("\n{} adds:\n  {}", one.id, additions(one).join("\n  ")))?;
+    }
+    Ok(())
+}
+
+fn row(request: &AccessRequest) -> Row {
+    let binding = request.binding.clone().unwrap_or_default();
+    let adds = if request.status == "open" { additions(request).join("; ") } else { String::new() };
+    let cells = vec![
+        request.id.clone(),
+        binding.subject,
+        binding.role,
+        binding.names,
+        lifetime(request.lasts_secs),
+        request.status.clone(),
+        request.reason.clone(),
+        request.closed_by.clone(),
+        human::to_the_second(request.until),
+        adds,
+    ];
+    Row { cells, labels: Labels::new(), mark: "" }
+}
+
+/// Shows what is approved before it is. If it is not open, the managers say why.
+async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
+    let all = Client::connect(host).await?.requests().await?;
+    if let Some(request) = all.iter().find(|one| one.id == id.as_str() && one.status == "open") {
+        out::progress(screen(request))?;
+        if !yes && io::stdin().is_terminal() && !confirm::is_confirmed(host, "Approve it?") {
+            return Err(AccessError::Cancelled.into());
+        }
+    }
+    let request = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
+    let binding = request.binding.unwrap_or_default();
+    Ok(out::line(format_args!("{} is now {}.", binding.subject, words::role_over_names(&binding)))?)
+}
+
+async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failure> {
+    let request = Client::connect(host).await?.close_request(id, verdict).await?;
+    Ok(out::line(format_args!("Request {id} is {}.", request.status))?)
+}
+
+fn screen(request: &AccessRequest) -> String {
+    let binding = request.binding.clone().unwrap_or_default();
+    format!(
+        "{} asks to be {} over {} for {}.\nReason: {}\nIt adds:\n  {}",
+        binding.subject,
+        binding.role,
+        binding.names,
+        lifetime(request.lasts_secs),
+        request.reason,
+        additions(request).join("\n  ")
+    )
+}
+
+fn additions(request: &AccessRequest) -> Vec<String> {
+    if request.effects.is_empty() {
+        return vec!["nothing that other bindings do not give already".to_owned()];
+    }
+    let lines = request.effects.iter().map(|effect| {
+        let longer = if effect.from.is_some() { ", for longer than now" } else { "" };
+        format!("{}{longer}{}", effects::right(effect), effects::objects(effect))
+    });
+    lines.collect()
+}
