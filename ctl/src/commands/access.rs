@@ -24,7 +24,6 @@ use crate::args::UpdateIdentityArgs;
 use crate::client;
 use crate::client::Binding;
 use crate::client::Client;
-use crate::client::Effect;
 use crate::client::GrantResponse;
 use crate::client::IdentityChange;
 use crate::clock;
@@ -203,13 +202,7 @@ async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
         let reach = client.reach(subject).await.unwrap_or_default();
-        let is_there =
-            |one: &&Effect| one.objects.as_ref().is_some_and(|objects| objects.count > 0);
-        let lines = reach
-            .iter()
-            .filter(is_there)
-            .map(|one| format!("\n  {}{}", one.names, effects::objects(one)));
-        let lines: String = lines.collect::<Vec<_>>().concat();
+        let lines: String = reach.iter().filter_map(effects::to_rotate).collect();
         advice.extend((!lines.is_empty()).then(|| {
             format!(
                 "{subject} could get the values of these secrets; consider rotating them:{lines}"

@@ -48,6 +48,17 @@ pub(super) fn objects(effect: &Effect) -> String {
         .unwrap_or_default()
 }
 
+/// A new line with the secrets of some names, if there are any; and how to list them, if they are many.
+pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
+    let sample = effect.objects.as_ref().filter(|objects| objects.count > 0)?;
+    let rest = match effect.names.trim_end_matches('*') {
+        _ if usize::try_from(sample.count) == Ok(sample.first.len()) => String::new(),
+        "" => "; to list them: coffer secret ls".to_owned(),
+        prefix => format!("; to list them: coffer secret ls --filter name={prefix}"),
+    };
+    Some(format!("\n  {}{}{rest}", effect.names, objects(effect)))
+}
+
 fn listed(sample: &Sample) -> String {
     let first = sample.first.join(", ");
     let more = sample.count.saturating_sub(u64::try_from(sample.first.len()).unwrap_or(u64::MAX));
@@ -113,5 +124,6 @@ mod tests {
             "ann and 2 more gain read on secret/a-* except a-x from 1970-01-01T00:00:01Z \
              until 1970-01-01T00:00:02Z (today: a-y and over 999 more)"
         );
+        assert!(to_rotate(&gain).unwrap().ends_with("coffer secret ls --filter name=a-"));
     }
 }

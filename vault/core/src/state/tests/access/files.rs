@@ -2,7 +2,10 @@
 
 use super::requests::asking;
 use super::*;
-use crate::access::{AccessRefusal, PolicyFile, Token, TokenDigest as AccessToken};
+use crate::access::{
+    AccessRefusal, Issuer, IssuerKind, IssuerName, OidcClient, PolicyFile, Token,
+    TokenDigest as AccessToken,
+};
 use crate::feature::PIPELINES;
 use crate::limits::{PLAN_CHANGES_MAX, POLICY_FILE_BYTES_MAX};
 
@@ -214,6 +217,33 @@ fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
             && plan.notes[0].contains("ends its tokens for good: abababababab"),
         "{plan:?}"
     );
+}
+
+#[test]
+fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() {
+    let mut world = newest(World::of(&[]));
+    let url = pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
+    let client = Some(OidcClient {
+        id: "coffer".into(),
+        scopes: String::new(),
+        groups_claim: "groups".into(),
+    });
+    let issuer =
+        Issuer { client, ..Issuer::new(IssuerName::parse("corp").unwrap(), IssuerKind::Oidc, url) };
+    world.root([Action::Access(Step::SetIssuer(Arc::new(issuer)))]);
+    let short = "grant corp:Ops reader a-*\n";
+    let long = format!("grant ann admin *\n{short}identity ann\nlogin ann jwt corp sub=1\n");
+    let effects = world.plan(None, &long).unwrap().effects.listed;
+    assert!(
+        effects.iter().any(|one| one.change.is_gain && one.subjects.first == ["corp:Ops"]),
+        "{effects:?}"
+    );
+    for file in [&long, short] {
+        world.apply_file(None, file).unwrap();
+        assert_eq!(world.export(None), file);
+        assert_eq!(world.plan(None, file).unwrap().changes, []);
+    }
+    assert_eq!(world.state.policy().identity("ann").map(|one| one.logins.len()), Some(1));
 }
 
 #[test]
