@@ -8,6 +8,7 @@ mod allocator;
 mod guarded;
 mod harden;
 
+pub mod filters;
 pub mod sys;
 pub mod unseen;
 

@@ -1,0 +1,112 @@
+//! Programs for the kernel that hold a task: a seccomp filter, and a hook on the ports of its sockets. What they refuse is the
+//! caller's to say.
+
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+
+const BPF_PROG_LOAD: libc::c_int = 5;
+const BPF_PROG_ATTACH: libc::c_int = 8;
+const BPF_PROG_TYPE_CGROUP_SOCK_ADDR: u32 = 18;
+/// Beside the programs of the groups above, not in their place.
+const BPF_F_ALLOW_MULTI: u32 = 2;
+/// `BPF_CGROUP_INET4_BIND`, `INET6_BIND`, `INET4_CONNECT`, `INET6_CONNECT`.
+const HOOKS: [u32; 4] = [8, 9, 10, 11];
+/// Of `user_port` in the kernel's `struct bpf_sock_addr`.
+const PORT_OFFSET: i16 = 24;
+
+/// Filters the system calls of the calling thread and of all that it starts, for good. Needs `no_new_privs`.
+pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
+    let len = u16::try_from(program.len()).map_err(io::Error::other)?;
+    let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };
+    // Without it, kernels before 5.16 slow every filtered process down by a mitigation that Docker leaves out, too.
+    let flags = libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
+    // SAFETY: the kernel only reads the program, which has that length and outlives the call. A filter makes calls fail, which
+    // their callers must expect anyway.
+    let answer = unsafe {
+        libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program)
+    };
+    checked(answer).map(drop)
+}
+
+/// Refuses `connect` and `bind` with these ports, at any address, to the processes of a control group of version 2, as long as
+/// the group lives. Needs root.
+pub fn close_ports(group: BorrowedFd<'_>, ports: &[u16]) -> io::Result<()> {
+    let program = refusing(ports);
+    for hook in HOOKS {
+        let loaded = load(&program, hook)?;
+        let [group, loaded] = [group.as_raw_fd(), loaded.as_raw_fd()].map(i32::cast_unsigned);
+        let attach = [group, loaded, hook, BPF_F_ALLOW_MULTI];
+        // SAFETY: the kernel reads these four numbers, which are the beginning of its `union bpf_attr`; both descriptors are open.
+        checked(unsafe {
+            libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach))
+        })?;
+    }
+    Ok(())
+}
+
+/// The kernel's `struct bpf_insn`.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Instruction {
+    code: u8,
+    /// Two fields of four bits.
+    registers: u8,
+    offset: i16,
+    constant: i32,
+}
+
+/// The beginning of the kernel's `union bpf_attr`, as `BPF_PROG_LOAD` reads it.
+#[repr(C)]
+struct Load {
+    kind: u32,
+    count: u32,
+    instructions: u64,
+    license: u64,
+    /// Log, version, flags, name and interface.
+    unused: [u32; 11],
+    hook: u32,
+}
+
+/// `r0 = 1; r2 = port; for each: if r2 == it { r0 = 0 }; return r0`.
+fn refusing(ports: &[u16]) -> Vec<Instruction> {
+    let instruction = |code, (target, source): (u8, u8), offset, constant| {
+        let registers = if cfg!(target_endian = "little") {
+            target | source << 4
+        } else {
+            target << 4 | source
+        };
+        Instruction { code, registers, offset, constant }
+    };
+    let answer = |is_allowed: bool| instruction(0xb7, (0, 0), 0, is_allowed.into());
+    let read_port = instruction(0x61, (2, 1), PORT_OFFSET, 0);
+    let skip_unless = |port: u16| instruction(0x55, (2, 0), 1, port.to_be().into());
+    let checks = ports.iter().flat_map(|port| [skip_unless(*port), answer(false)]);
+    [answer(true), read_port]
+        .into_iter()
+        .chain(checks)
+        .chain([instruction(0x95, (0, 0), 0, 0)])
+        .collect()
+}
+
+fn load(program: &[Instruction], hook: u32) -> io::Result<OwnedFd> {
+    let address = |address: usize| u64::try_from(address).map_err(io::Error::other);
+    let load = Load {
+        kind: BPF_PROG_TYPE_CGROUP_SOCK_ADDR,
+        count: u32::try_from(program.len()).map_err(io::Error::other)?,
+        instructions: address(program.as_ptr().expose_provenance())?,
+        license: address(c"Apache-2.0".as_ptr().expose_provenance())?,
+        unused: [0; 11],
+        hook,
+    };
+    // SAFETY: the kernel reads the structure, so many instructions and the text, all of which outlive the call.
+    let answer = checked(unsafe {
+        libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
+    })?;
+    let number = i32::try_from(answer).map_err(io::Error::other)?;
+    // SAFETY: the kernel has just made this descriptor, and nobody else knows it.
+    Ok(unsafe { OwnedFd::from_raw_fd(number) })
+}
+
+fn checked(answer: libc::c_long) -> io::Result<libc::c_long> {
+    if answer < 0 { Err(io::Error::last_os_error()) } else { Ok(answer) }
+}
