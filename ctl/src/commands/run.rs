@@ -5,7 +5,6 @@ mod name;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::interval;
 use tokio::time::timeout;
 use vault_core::name::ServiceName;
 use vault_core::service::Follow;
@@ -99,7 +98,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
 /// Hands on what the command says, and ends it when this program is told to end.
 async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
     let mut lines = client.logs(id, true, None, 0).await?;
-    let (mut looks, mut said, mut obstacle) = (interval(POLL_EVERY), 0, String::new());
+    let (mut changes, mut said, mut obstacle) = (client.watch_service(id).await?, 0, String::new());
     let mut is_stopped = false;
     loop {
         tokio::select! {
@@ -119,14 +118,14 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
                 let none = ServiceSpec { replicas: 0, ..service.spec.clone() };
                 client.update_service(&service, &none).await?;
             }
-            _ = looks.tick() => {
-                let tasks = client.tasks(id).await?;
+            changed = changes.changed() => {
+                let (service, tasks) = changed?;
                 if let Some(code) = code(&tasks, is_stopped)? {
                     last_lines(client, id, &mut lines, (said, is_stopped)).await?;
                     return Ok(code);
                 }
                 if tasks.is_empty() {
-                    tell_obstacle(client, id, &mut obstacle).await?;
+                    tell_obstacle(service.obstacle, &mut obstacle);
                 }
             }
         }
@@ -134,15 +133,13 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
 }
 
 /// Says once what the command waits for.
-async fn tell_obstacle(client: &Client, id: &str, told: &mut String) -> Result<(), Failure> {
-    let now = client.inspect_service(id).await?.obstacle;
+fn tell_obstacle(now: String, told: &mut String) {
     if now != *told {
         *told = now;
         if !told.is_empty() {
             out::error_line(format_args!("waiting: {told}"));
         }
     }
-    Ok(())
 }
 
 /// What a command that is over exited with.
