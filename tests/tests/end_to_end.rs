@@ -20,6 +20,8 @@ mod engine;
 mod environment;
 #[path = "end_to_end/guides.rs"]
 mod guides;
+#[path = "end_to_end/hostile.rs"]
+mod hostile;
 #[path = "end_to_end/import.rs"]
 mod import;
 #[path = "end_to_end/packaging.rs"]

@@ -36,7 +36,7 @@ use vault_core::id::TaskId;
 use vault_core::service::TaskSpec;
 use vault_core::task::TaskState;
 
-use crate::runner::Engine;
+use crate::runner::{Confiner, Engine};
 use crate::supervisor::client::SupervisorClient;
 use volumes::Volumes;
 
@@ -60,6 +60,7 @@ pub struct Setup {
     pub is_rootless: bool,
     /// Directories that tasks must find empty.
     pub hide: Vec<PathBuf>,
+    pub confiner: Confiner,
     /// What runs images, if they are run here.
     pub engine: Option<Engine>,
     /// The directory of the daemon's socket.
@@ -222,7 +223,8 @@ impl Agent {
     ) -> run::Job {
         let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
-        run::Job { task, spec, facts, setup, reports, lent, here: self.here.clone(), containers }
+        let (here, node_ports) = (self.here.clone(), self.seat.node_ports());
+        run::Job { task, spec, facts, setup, reports, lent, here, node_ports, containers }
     }
 
     fn begin(&mut self, job: run::Job, beginning: Beginning, first: Order) {

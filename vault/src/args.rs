@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
 use rustls::pki_types::ServerName;
-use vault_core::limits::MEMORY_BYTES_DEFAULT;
+use vault_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN};
 
 use crate::api::remote::TlsFiles;
 use crate::manager::client_certificates::ApiPort;
@@ -82,6 +82,10 @@ pub struct Args {
     /// Memory that secrets, configs and services may take, in bytes; past it writes are refused
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]
     pub memory_budget: u64,
+
+    /// Memory that all tasks of commands may take together, in bytes [default: all but a tenth, or all but 512 MiB]
+    #[arg(long, env = "COFFERD_TASKS_MEMORY", value_name = "BYTES", value_parser = clap::value_parser!(u64).range(MEMORY_LIMIT_BYTES_MIN..))]
+    pub tasks_memory: Option<u64>,
 
     /// Bytes of one file of the log, 65536 to 1073741824. Smaller ones spare a small disk and cost speed
     #[arg(long, env = "COFFERD_LOG_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 33_554_432, value_parser = clap::value_parser!(u64).range(65_536..=1_073_741_824))]

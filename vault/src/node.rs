@@ -55,7 +55,7 @@ use crate::os::low_priority_runtime::LowPriorityRuntime;
 use crate::os::poll_limiter::PollLimiter;
 use crate::raft::View;
 use crate::recovery::restore::RestoreError;
-use crate::runner::{Engine, watch_silence};
+use crate::runner::{Confiner, Engine, watch_silence};
 use crate::storage::diskkey::DiskKeyError;
 use crate::supervisor::FILES;
 use crate::supervisor::client::SupervisorClient;
@@ -78,6 +78,7 @@ pub struct Config {
     pub managers: Vec<SocketAddr>,
     pub limits: Limits,
     pub is_rootless: bool,
+    pub confiner: Confiner,
     /// The socket of the Docker Engine that runs images here, if one does.
     pub engine: Option<PathBuf>,
     /// The socket of one that `docker` may reach through ours.
@@ -313,7 +314,8 @@ impl Daemon {
     fn setup(&self) -> Setup {
         let mut hide = vec![];
         if self.config.is_rootless {
-            // There the task's user is the daemon's: it could read both.
+            // There the task's user is the daemon's: it could read both, and lift its limits.
+            hide.extend(self.config.confiner.mounts());
             hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
         Setup {
@@ -321,6 +323,7 @@ impl Daemon {
             logs: self.logs.clone(),
             is_rootless: self.config.is_rootless,
             hide,
+            confiner: self.config.confiner.clone(),
             engine: self.config.engine.clone().map(Engine::at),
             run_dir: self.config.run_dir.clone(),
             supervisor: self.config.inheritance.supervisor.clone(),

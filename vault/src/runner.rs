@@ -8,6 +8,7 @@
 //! ended.
 
 pub(crate) mod channel;
+mod confinement;
 mod container;
 mod control;
 mod driver;
@@ -17,10 +18,12 @@ mod limits;
 mod line;
 pub(crate) mod message;
 pub mod output;
+mod seccomp;
 mod spec;
 mod task;
 mod task_parts;
 
+pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{Container, ContainerSpec, Engine};
 pub(crate) use container::{NODE_LABEL, TASK_LABEL, test_of, watch_silence};
 pub use error::{LaunchError, Step};

@@ -30,10 +30,11 @@ use crate::metrics;
 use crate::node::{Config, Daemon, Inheritance};
 use crate::os::disk_space::Space;
 use crate::os::error_chain::chain;
+use crate::os::oom;
 use crate::os::rootless::{self, RootlessError};
 use crate::os::state_dir::{HomeError, RunDir, StateDir};
 use crate::os::systemd::{self, READY, STOPPING};
-use crate::runner::Engine;
+use crate::runner::{Confiner, Engine};
 use crate::storage::log;
 use crate::supervisor;
 use crate::supervisor::client::SupervisorClient;
@@ -126,6 +127,9 @@ fn run(args: Args) -> Result<(), StartError> {
         return Err(StartError::NotRoot);
     }
     raise_descriptors();
+    if let Err(error) = oom::protect() {
+        tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing that needs root with CAP_SYS_RESOURCE");
+    }
     // Whatever the umask of whoever started us: what we make is ours.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     for shortfall in vault_memory::harden().shortfalls {
@@ -248,6 +252,7 @@ fn config(
     volumes: Option<Arc<Volumes>>,
 ) -> Config {
     Config {
+        confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory),
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
         docker_host: args.docker_host(),
         state_dir: args.state_dir,

@@ -49,6 +49,8 @@ struct Entry {
 
 /// Runs the process above a daemon that is started with these arguments.
 pub(crate) fn run(args: Vec<OsString>) -> io::Result<ExitCode> {
+    // If it cannot be, its daemon says so.
+    crate::os::oom::protect().ok();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { Supervisor::new(args)?.hold().await })
 }

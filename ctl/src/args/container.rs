@@ -25,20 +25,23 @@ use super::word::explained;
 use crate::grant;
 use crate::grant::GrantRequest;
 
+/// The heading of those options that commands have, too.
+const LIMITS: &str = "Limits";
+
 const NETWORKS: &[&str] = &["The engine's own network", "The node's", "None at all"];
 
 /// What is said when a service is made, and replaced later.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Options of images")]
 pub(crate) struct SharedContainerArgs {
-    /// Limit of CPUs, as in 0.5 [default: all]
-    #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]
+    /// CPUs that each task may use, as in 0.5 [default: all]
+    #[arg(long, help_heading = LIMITS, value_name = "CPUS", value_parser = parse_cpus)]
     pub(crate) limit_cpu: Option<u64>,
-    /// Memory limit, as in 512m [default: all]
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    /// Memory that each task may use, as in 512m [default: no limit of its own]
+    #[arg(long, help_heading = LIMITS, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) limit_memory: Option<u64>,
-    /// Maximum number of processes of a container; 0 for no limit [default: 0]
-    #[arg(long, value_name = "N")]
+    /// Processes and threads of each task; 0 for the default [default: 4096 for commands, no limit for images]
+    #[arg(long, help_heading = LIMITS, value_name = "N")]
     pub(crate) limit_pids: Option<u64>,
     /// CPUs to reserve on the node
     #[arg(long, value_name = "CPUS", value_parser = parse_cpus)]

@@ -210,7 +210,8 @@ fn read_network(place: &Place<'_>, known: &Beside) -> Result<Network, ComposeErr
     Ok(found.copied().unwrap_or_default())
 }
 
-fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), ComposeError> {
+/// Limits, and reservations.
+pub(super) fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), ComposeError> {
     place.only(&["limits", "reservations"])?;
     let read = |limits: Place<'_>| {
         for name in ["generic_resources", "devices"] {

@@ -133,7 +133,11 @@ pub(super) fn read(
             return Err(place.no("a service with an image, or with a command of the nodes"));
         }
         let resources = place.member("deploy").and_then(|deploy| deploy.member("resources"));
-        let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(resources);
+        if let Some(resources) = &resources {
+            start.options.limits = container::read_resources(resources)?.0;
+        }
+        let reserved = resources.and_then(|resources| resources.member("reservations"));
+        let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(reserved);
         if let Some(member) = of_images {
             let path = member.path().to_owned();
             return Err(ComposeError::NotDone {

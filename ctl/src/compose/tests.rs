@@ -235,8 +235,8 @@ fn what_no_container_can_have_is_said_with_its_place() {
             "services.a.volumes.[0] must be a volume of the file's volumes, or a path with / or . before it",
         ),
         (
-            "services: { a: { command: x, deploy: { resources: { limits: { pids: 5 } } } } }",
-            "services.a.deploy.resources is not done here: it is for services with an image",
+            "services: { a: { command: x, deploy: { resources: { reservations: { cpus: 1 } } } } }",
+            "services.a.deploy.resources.reservations is not done here: it is for services with an image",
         ),
         (
             "services: { a: { image: x, tmpfs: ['/a:uid=5'] } }",

@@ -114,6 +114,9 @@ pub struct LaunchFailure {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskEnd {
+    /// It was killed for want of memory.
+    #[prost(bool, tag = "3")]
+    pub is_out_of_memory: bool,
     #[prost(oneof = "task_end::End", tags = "1, 2")]
     pub end: ::core::option::Option<task_end::End>,
 }
@@ -163,6 +166,10 @@ pub struct LaunchSpec {
     /// Secrets that the command finds in its environment, too: where they are, and no values.
     #[prost(message, repeated, tag = "10")]
     pub variables: ::prost::alloc::vec::Vec<SecretVariable>,
+    #[prost(bool, tag = "11")]
+    pub has_seccomp: bool,
+    #[prost(message, repeated, tag = "12")]
+    pub groups: ::prost::alloc::vec::Vec<ControlGroup>,
     #[prost(oneof = "launch_spec::User", tags = "4, 5, 6")]
     pub user: ::core::option::Option<launch_spec::User>,
 }
@@ -178,6 +185,27 @@ pub mod launch_spec {
         #[prost(message, tag = "6")]
         Rootless(super::Nothing),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ControlGroup {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "2")]
+    pub is_v2: bool,
+    /// For the group above, which has all tasks.
+    #[prost(message, repeated, tag = "3")]
+    pub of_all: ::prost::alloc::vec::Vec<GroupSetting>,
+    #[prost(message, repeated, tag = "4")]
+    pub of_task: ::prost::alloc::vec::Vec<GroupSetting>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub closed_ports: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupSetting {
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SecretVariable {

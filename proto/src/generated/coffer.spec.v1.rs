@@ -61,6 +61,20 @@ pub struct ServiceSpec {
     /// 0 for any number.
     #[prost(uint64, tag = "22")]
     pub max_per_node: u64,
+    /// Of a command; absent for none. Those of an image stand in its options.
+    #[prost(message, optional, tag = "23")]
+    pub limits: ::core::option::Option<Limits>,
+}
+/// 0 for no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Limits {
+    /// Billionths of a processor.
+    #[prost(uint64, tag = "1")]
+    pub nano_cpus: u64,
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub pids: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Grant {

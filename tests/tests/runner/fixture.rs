@@ -96,6 +96,7 @@ pub(crate) fn spec(user: TaskUser, command: &[&str]) -> LaunchSpec {
         hide: Vec::new(),
         test: Vec::new(),
         variables: Vec::new(),
+        confinement: vault::runner::Confinement::default(),
     }
 }
 

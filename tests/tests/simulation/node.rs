@@ -127,6 +127,7 @@ async fn join(node: usize, limits: impl Fn() -> Result<Limits, String>) -> Resul
 async fn serve(node: usize, manager: Manager) {
     let limits = limits().expect("the disk is there");
     let config = Config {
+        confiner: vault::runner::Confiner::default(),
         state_dir: PathBuf::from("/nowhere"),
         run_dir: PathBuf::from("/nowhere"),
         listen: ([0, 0, 0, 0], PORT).into(),

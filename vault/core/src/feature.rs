@@ -74,6 +74,9 @@ pub const PEOPLE: Level = Level(11);
 /// Since when programs log in, rights can be asked for, and the heads of the audit are in the state.
 pub const PIPELINES: Level = Level(12);
 
+/// Since when commands may have limits on memory, processes and CPU.
+pub const COMMAND_LIMITS: Level = Level(12);
+
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

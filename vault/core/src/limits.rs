@@ -92,6 +92,10 @@ pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
 pub const PROGRAM_LOGINS: Rate = READS;
 /// Calls that compare a value with the current one, miss, and change nothing: of one person on one manager.
 pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
+/// Processes and threads of a command's task, unless its service says otherwise: more than programs need, too few to press a node.
+pub const TASK_PIDS_DEFAULT: u64 = 4_096;
+/// Memory that all tasks of commands leave at least, for the daemon and the system.
+pub const TASKS_MEMORY_LEFT_BYTES: u64 = 512 << 20;
 /// Members that one change of a group names: the audit keeps all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
 /// A request for a role waits for an approval so long.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::feature::{HEALTH, IMAGES, Level, VARIABLES};
+use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, VARIABLES};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
@@ -118,9 +118,11 @@ pub enum SpecError {
     #[error("the share of tasks that may fail is a number from 0 to 1")]
     Share,
     #[error(
-        "an entry point, mounts, ports, limits and rights are for images: a command of the nodes has what its node gives to all"
+        "an entry point, mounts, ports, reservations and rights are for images: a command of the nodes has what its node gives to all"
     )]
     ForImages,
+    #[error("the limits of an image stand in its options")]
+    ForCommands,
     #[error(
         "a command listens on the ports of its node, without --publish or --cap-add; to allow ports from 80 up, run this on its nodes: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
     )]
@@ -251,6 +253,9 @@ impl TaskSpec {
                 ContainerOptions::LATER.iter().filter(|(is_asked, _)| is_asked(&image.options));
             return later.map(|(_, since)| *since).fold(IMAGES, Level::max);
         }
+        if self.limits != Limits::default() {
+            return COMMAND_LIMITS;
+        }
         if self.has_secret_variables() {
             return VARIABLES;
         }
@@ -312,7 +317,11 @@ impl TaskSpec {
         if is_elsewhere && self.image.is_none() {
             return Err(TargetError::Absolute.into());
         }
+        ContainerOptions::limited(self.limits).refuse_unfit()?;
         if let Some(image) = &self.image {
+            if self.limits != Limits::default() {
+                return Err(SpecError::ForCommands);
+            }
             image.options.refuse_unfit()?;
             self.refuse_links(&image.options)?;
         }

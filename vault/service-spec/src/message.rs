@@ -9,9 +9,9 @@ use vault_core::id::ObjectId;
 use vault_core::labels::Labels;
 use vault_core::name::{SecretName, ServiceName, Target, VariableName};
 use vault_core::service::{
-    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Order, Placement, Progress,
-    Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop, TaskSpec, Update, UpdateRules, Word,
-    Workdir,
+    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Order, Placement,
+    Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop, TaskSpec, Update,
+    UpdateRules, Word, Workdir,
 };
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionRef};
@@ -86,7 +86,7 @@ pub fn task_of_bytes(bytes: &[u8]) -> Result<TaskSpec, MessageError> {
 /// Of a specification what is said of tasks.
 pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
     let TaskSpec { command, env, workdir, user, hostname, grants, stop, follow, .. } = task;
-    let TaskSpec { image, health, delivery, forced, .. } = task;
+    let TaskSpec { image, health, delivery, forced, limits, .. } = task;
     let workdir = if workdir.is_root() { "" } else { workdir.as_str() };
     spec::ServiceSpec {
         command: command.clone(),
@@ -106,6 +106,11 @@ pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
         health: health.as_ref().map(health_to),
         delivery: delivery.number(),
         forced: *forced,
+        limits: said(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
+            nano_cpus,
+            memory_bytes,
+            pids,
+        }),
         image: image.as_ref().map(image_to).map(Box::new),
         ..spec::ServiceSpec::default()
     }
@@ -115,6 +120,7 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let workdir = Some(spec.workdir).filter(|path| !path.is_empty());
     let hostname = Some(spec.hostname).filter(|name| !name.is_empty());
     let grants = spec.grants.into_iter().map(grant_from);
+    let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
     Ok(TaskSpec {
         command: spec.command,
         env: spec.env,
@@ -127,6 +133,7 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         health: spec.health.map(health_from),
         delivery: word("the way of secrets", spec.delivery)?,
         forced: spec.forced,
+        limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| image_from(*image)).transpose()?,
     })
 }

@@ -1,5 +1,6 @@
 //! What this node says of its tasks: gathered, and said together, to the log or to whoever leads.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,20 @@ impl Seat {
             Self::Manager(manager) => manager.node_id(),
             Self::Worker(worker) => worker.node_id(),
         }
+    }
+
+    /// The ports at which nodes reach the managers.
+    pub(super) fn node_ports(&self) -> Vec<u16> {
+        let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
+        let ports: BTreeSet<u16> = match self {
+            Self::Manager(manager) => manager
+                .consensus()
+                .with_state(|state| state.managers().filter_map(|node| port(&node.addr)).collect()),
+            Self::Worker(worker) => {
+                worker.known().managers.iter().filter_map(|one| port(&one.addr)).collect()
+            }
+        };
+        ports.into_iter().collect()
     }
 
     pub(super) fn works(&self) -> watch::Receiver<Arc<Work>> {

@@ -92,6 +92,8 @@ pub(super) struct Job {
     pub reports: Reports,
     pub lent: LentUser,
     pub here: Here,
+    /// Those that the managers have when it starts.
+    pub node_ports: Vec<u16>,
     /// Where it runs if it is a container, and this node has an engine.
     pub containers: Option<Arc<Containers>>,
 }
@@ -481,6 +483,10 @@ fn ending(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
         TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),
         TaskExit::Signalled(signal) => {
             (Some(format!("task: ended by signal {signal}")), Some(128 + signal))
+        }
+        TaskExit::OutOfMemory => {
+            let text = "task: out of memory: it reached its --limit-memory, or all tasks of its node reached cofferd's --tasks-memory";
+            (Some(text.to_owned()), Some(137))
         }
         TaskExit::Lost(reason) => (Some(format!("task: lost: {reason}")), None),
     };

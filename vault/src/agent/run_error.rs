@@ -8,7 +8,7 @@ use super::delivery::{DeliveryError, ReplaceError};
 use super::filling::FillError;
 use super::image_credentials::NoCredentials;
 use crate::manager::ValueError;
-use crate::runner::LaunchError;
+use crate::runner::{LaunchError, LimitError};
 
 /// What went wrong.
 #[derive(Debug, thiserror::Error)]
@@ -17,6 +17,8 @@ pub(super) enum RunError {
         "this node's daemon is rootless and has one user for its tasks: leave the service's user out"
     )]
     OneUser,
+    #[error(transparent)]
+    Limit(#[from] LimitError),
     #[error("this node runs no images: start its daemon with --runner docker")]
     NoEngine,
     #[error("{0} not found: {1}")]

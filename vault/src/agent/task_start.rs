@@ -83,7 +83,7 @@ impl Job {
         mounts: TaskMounts,
         files: &DeliveredFiles,
     ) -> Result<RunningTask, RunError> {
-        let TaskSpec { command, workdir, .. } = self.spec.as_ref();
+        let TaskSpec { command, workdir, limits, .. } = self.spec.as_ref();
         let spec = LaunchSpec {
             command: command.clone(),
             env,
@@ -93,6 +93,11 @@ impl Job {
             hide: self.setup.hide.clone(),
             test: self.test(),
             variables: self.variables(),
+            confinement: self.setup.confiner.confine(
+                &self.task.to_string(),
+                *limits,
+                &self.node_ports,
+            )?,
         };
         let prepared = runner::launch(&spec, mounts).await?;
         let namespace = PidNamespace::of(prepared.init_pid()).map_err(RunError::Admit)?;

@@ -73,6 +73,8 @@ pub(super) enum Report {
 pub(super) enum TaskEnd {
     Exited(i32),
     Signalled(i32),
+    /// The kernel killed it, or what its shell waited for.
+    OutOfMemory,
 }
 
 impl Request {
@@ -116,16 +118,26 @@ fn short(text: &str) -> String {
 }
 
 impl TaskEnd {
+    /// What a shell exits with when its command got SIGKILL.
+    pub(super) const KILLED_CODE: i32 = 128 + libc::SIGKILL;
+
+    pub(super) fn is_killed(self) -> bool {
+        matches!(self, Self::Signalled(libc::SIGKILL) | Self::Exited(Self::KILLED_CODE))
+    }
+
     fn to_message(self) -> wire::TaskEnd {
         let end = match self {
             Self::Exited(code) => End::Exited(code),
             Self::Signalled(signal) => End::Signalled(signal),
+            Self::OutOfMemory => End::Signalled(libc::SIGKILL),
         };
-        wire::TaskEnd { end: Some(end) }
+        wire::TaskEnd { end: Some(end), is_out_of_memory: self == Self::OutOfMemory }
     }
 
     fn of(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
-        match message.and_then(|message| message.end).ok_or(DecodeError)? {
+        let wire::TaskEnd { end, is_out_of_memory } = message.ok_or(DecodeError)?;
+        match end.ok_or(DecodeError)? {
+            _ if is_out_of_memory => Ok(Self::OutOfMemory),
             End::Exited(code) => Ok(Self::Exited(code)),
             End::Signalled(signal) => Ok(Self::Signalled(signal)),
         }

@@ -129,6 +129,7 @@ impl Driver {
         match end {
             Ok(TaskEnd::Exited(code)) => TaskExit::Exited(code),
             Ok(TaskEnd::Signalled(signal)) => TaskExit::Signalled(signal),
+            Ok(TaskEnd::OutOfMemory) => TaskExit::OutOfMemory,
             Err(reason) => TaskExit::Lost(reason),
         }
     }

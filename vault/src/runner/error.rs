@@ -3,6 +3,7 @@
 use rustix::io::Errno;
 use thiserror::Error;
 
+use super::confinement::GroupError;
 use super::limits::SUBJECT_BYTES_MAX;
 use super::spec::SpecError;
 
@@ -68,6 +69,12 @@ impl From<Failure> for LaunchError {
     }
 }
 
+impl From<GroupError> for Failure {
+    fn from(GroupError { subject, source }: GroupError) -> Self {
+        Self::new(Step::Group, &subject, source)
+    }
+}
+
 fn missing(command: &str) -> &'static str {
     if command.contains('/') {
         "no such file, or its interpreter is missing"
@@ -102,10 +109,12 @@ pub enum Step {
     Command,
     HostName,
     Variable,
+    Group,
+    Seccomp,
 }
 
 /// Every step with its words, in the order of its number.
-const STEPS: [(Step, &str); 22] = [
+const STEPS: [(Step, &str); 24] = [
     (Step::Message, "talking to the helper process"),
     (Step::Descriptors, "closing inherited descriptors"),
     (Step::Namespaces, "making PID and IPC namespaces"),
@@ -128,6 +137,8 @@ const STEPS: [(Step, &str); 22] = [
     (Step::Command, "starting the command"),
     (Step::HostName, "setting the host name"),
     (Step::Variable, "putting a secret into the environment"),
+    (Step::Group, "making a control group"),
+    (Step::Seccomp, "filtering system calls"),
 ];
 
 impl Step {

@@ -2,6 +2,8 @@
 //! checked again there. Names no secret value and touches nothing.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +11,7 @@ use proto::processes as wire;
 use proto::processes::launch_spec::User;
 use thiserror::Error;
 
+use super::confinement::{Confinement, Group, Setting};
 use super::limits::{NAMESPACED_IDS, SPEC_BYTES_MAX};
 use super::message::{self, DecodeError};
 
@@ -31,6 +34,7 @@ pub struct LaunchSpec {
     pub test: Vec<String>,
     /// Secrets that the command finds in its environment, too; its test does not.
     pub variables: Vec<SecretVariable>,
+    pub confinement: Confinement,
 }
 
 /// A secret in the environment of a command: where it is, and no value.
@@ -149,6 +153,18 @@ impl CheckedSpec {
         &self.0.hide
     }
 
+    pub(super) fn confinement(&self) -> &Confinement {
+        &self.0.confinement
+    }
+
+    /// From the file that a helper is handed, wherever another reader has left it.
+    pub(super) fn read(mut file: File) -> Option<Self> {
+        let (bound, mut bytes) =
+            (u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1), Vec::new());
+        file.rewind().and_then(|()| file.take(bound).read_to_end(&mut bytes)).ok()?;
+        Self::decode(&bytes).ok()
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         encode(&self.0)
     }
@@ -209,6 +225,32 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         test: spec.test.clone(),
         hostname: spec.hostname.clone(),
         variables: spec.variables.iter().map(variable).collect(),
+        has_seccomp: spec.confinement.has_seccomp,
+        groups: spec.confinement.groups.iter().cloned().map(group_to).collect(),
+    })
+}
+
+fn group_to(group: Group) -> wire::ControlGroup {
+    let setting = |Setting { file, value }| wire::GroupSetting { file, value };
+    wire::ControlGroup {
+        path: group.path.into_os_string().into_encoded_bytes(),
+        is_v2: group.is_v2,
+        of_all: group.of_all.into_iter().map(setting).collect(),
+        of_task: group.of_task.into_iter().map(setting).collect(),
+        closed_ports: group.closed_ports.into_iter().map(u32::from).collect(),
+    }
+}
+
+fn group_from(message: wire::ControlGroup) -> Result<Group, DecodeError> {
+    let setting = |wire::GroupSetting { file, value }| Setting { file, value };
+    let ports =
+        message.closed_ports.into_iter().map(|port| port.try_into().map_err(|_| DecodeError));
+    Ok(Group {
+        path: path(&message.path),
+        is_v2: message.is_v2,
+        of_all: message.of_all.into_iter().map(setting).collect(),
+        of_task: message.of_task.into_iter().map(setting).collect(),
+        closed_ports: ports.collect::<Result<_, _>>()?,
     })
 }
 
@@ -231,6 +273,10 @@ fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
         test: message.test,
         hostname: message.hostname,
         variables: message.variables.into_iter().map(variable).collect(),
+        confinement: Confinement {
+            has_seccomp: message.has_seccomp,
+            groups: message.groups.into_iter().map(group_from).collect::<Result<_, _>>()?,
+        },
     })
 }
 

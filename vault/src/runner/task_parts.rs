@@ -22,6 +22,8 @@ impl From<OwnedFd> for TaskMounts {
 pub enum TaskExit {
     Exited(i32),
     Signalled(i32),
+    /// The kernel killed it at its own limit, or at that of all tasks.
+    OutOfMemory,
     /// Its helper died or failed first; the task died with it, and its own end is not known.
     Lost(String),
 }

@@ -99,7 +99,7 @@ pub struct Port {
     pub is_mesh: bool,
 }
 
-/// The most that a container gets; 0 for no limit.
+/// The most that a task gets; 0 for no limit of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     pub nano_cpus: u64,

@@ -1,9 +1,9 @@
 //! What a task starts, as people and Docker's clients say it: in texts, of which an empty one says nothing.
 
-use super::{ContainerOptions, Image, ImageRef, ImageUser, RunAs, SpecError, TaskSpec};
+use super::{ContainerOptions, Image, ImageRef, ImageUser, Limits, RunAs, SpecError, TaskSpec};
 
 /// An image with what is said around it; without an image a command of the node, which nothing else is said of but a
-/// user.
+/// user and limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Start {
     pub image: String,
@@ -24,6 +24,7 @@ impl TaskSpec {
             },
             None => Start {
                 user: self.user.map_or_else(String::new, |user| user.to_string()),
+                options: ContainerOptions::limited(self.limits),
                 ..Start::default()
             },
         }
@@ -32,11 +33,12 @@ impl TaskSpec {
     /// Starts something else.
     pub fn set_start(&mut self, start: Start) -> Result<(), SpecError> {
         let Start { image, entrypoint, user, options } = start;
+        self.limits = if image.is_empty() { options.limits } else { Limits::default() };
         (self.image, self.user) = if image.is_empty() {
             if wants_ports(&options) {
                 return Err(SpecError::NodePorts);
             }
-            if !entrypoint.is_empty() || options != ContainerOptions::default() {
+            if !entrypoint.is_empty() || options != ContainerOptions::limited(options.limits) {
                 return Err(SpecError::ForImages);
             }
             let user = Some(user).filter(|user| !user.is_empty());
@@ -46,6 +48,13 @@ impl TaskSpec {
             (Some(Image { reference, entrypoint, user, options }), None)
         };
         Ok(())
+    }
+}
+
+impl ContainerOptions {
+    /// Nothing but limits: all that a command may have of these options.
+    pub fn limited(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
     }
 }
 
@@ -68,7 +77,11 @@ mod tests {
             ..Start::default()
         };
         let around = Start { entrypoint: vec!["sh".to_owned()], ..texts("nginx:1.27", "www-data") };
-        for start in [texts("", ""), texts("", "1000:50"), texts("nginx", ""), around.clone()] {
+        let options = ContainerOptions::limited(Limits { pids: 5, ..Limits::default() });
+        let limited = Start { options, ..Start::default() };
+        for start in
+            [limited, texts("", ""), texts("", "1000:50"), texts("nginx", ""), around.clone()]
+        {
             let mut task = TaskSpec::default();
             task.set_start(start.clone()).unwrap();
             assert_eq!(task.start(), start);

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::container::Limits;
 use super::health::Health;
 use super::image::Image;
 use super::signal::Signal;
@@ -173,6 +174,8 @@ pub struct TaskSpec {
     /// None if nobody asks whether the task is well.
     pub health: Option<Health>,
     pub delivery: Delivery,
+    /// Of a command. Those of an image stand in its options.
+    pub limits: Limits,
     /// Counts how often tasks were replaced for no other reason.
     pub forced: u64,
 }

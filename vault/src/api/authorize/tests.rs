@@ -21,6 +21,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let space = Space::watch(folder.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
+        confiner: crate::runner::Confiner::default(),
         state_dir: folder.path().to_owned(),
         run_dir: folder.path().to_owned(),
         listen: "127.0.0.1:2377".parse().unwrap(),

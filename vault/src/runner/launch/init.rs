@@ -2,8 +2,6 @@
 //! user for good, starts the command, and buries everything that dies; with its own end the kernel
 //! ends the rest.
 
-use std::fs::File;
-use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
@@ -13,13 +11,15 @@ use rustix::io::Errno;
 use rustix::process::{
     DumpableBehavior, Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, WaitStatus,
 };
-use vault_memory::sys;
+use vault_memory::{filters, sys};
 
 use super::{mounts, next, privilege, report, request, upstream, variables};
 use crate::runner::channel::Wait;
+use crate::runner::confinement::Group;
 use crate::runner::control::{Report, Request, TaskEnd};
 use crate::runner::error::{At, Failure, Step};
-use crate::runner::limits::{NAMESPACED_IDS, SPEC_BYTES_MAX};
+use crate::runner::limits::NAMESPACED_IDS;
+use crate::runner::seccomp;
 use crate::runner::spec::{CheckedSpec, TaskUser};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -46,6 +46,7 @@ pub(super) fn run() -> ExitCode {
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     forget_the_daemon()?;
     let Some((spec, secrets, configs)) = described()? else { return Ok(None) };
+    spec.confinement().groups.iter().try_for_each(Group::join)?;
     if let Some(name) = spec.hostname() {
         sys::unshare_host_name().at(Step::HostName, "unshare")?;
         rustix::system::sethostname(name.as_bytes()).at(Step::HostName, name)?;
@@ -55,6 +56,9 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
         return Ok(None);
     }
     privilege::give_up(spec.user())?;
+    if spec.confinement().has_seccomp {
+        filters::install_seccomp(&seccomp::program()).at(Step::Seccomp, "seccomp")?;
+    }
     tie_to_helper()?;
     let workdir = spec.workdir();
     std::env::set_current_dir(workdir).at(Step::WorkingDirectory, &workdir.to_string_lossy())?;
@@ -91,10 +95,8 @@ fn described() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failur
     else {
         return Err(refused("begin", Errno::PROTO));
     };
-    let bound = u64::try_from(SPEC_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
-    let mut bytes = Vec::new();
-    File::from(spec).take(bound).read_to_end(&mut bytes).at(Step::Message, "description")?;
-    let spec = CheckedSpec::decode(&bytes).map_err(|_| refused("description", Errno::BADMSG))?;
+    let spec =
+        CheckedSpec::read(spec.into()).ok_or_else(|| refused("description", Errno::BADMSG))?;
     Ok(Some((spec, secrets, descriptors.next())))
 }
 
@@ -197,6 +199,7 @@ impl<'a> Nurse<'a> {
         let code = match end {
             TaskEnd::Exited(code) => code,
             TaskEnd::Signalled(signal) => signal.saturating_add(128),
+            TaskEnd::OutOfMemory => TaskEnd::KILLED_CODE,
         };
         ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
     }

@@ -14,19 +14,47 @@ use rustix::process::{Pid, PidfdFlags, Signal};
 use vault_memory::sys;
 
 use super::{INIT, LAUNCH, NAME, SELF, next, report, request, upstream};
+use crate::os::oom;
 use crate::runner::channel::{self, Message, Wait};
+use crate::runner::confinement::Group;
 use crate::runner::control::{Report, Request, TaskEnd};
 use crate::runner::error::{At, Failure, Step};
+use crate::runner::spec::CheckedSpec;
 
 /// Runs the helper. Its exit code says nothing: the daemon listens to its reports.
 pub(super) fn run() -> ExitCode {
-    let end = Helper::begin().and_then(Helper::watch);
+    let end = described().and_then(|(begin, groups)| {
+        let made = groups.iter().try_for_each(Group::make).map_err(Failure::from);
+        let end = made.and_then(|()| Helper::begin(begin)?.watch());
+        let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
+        groups.iter().for_each(Group::remove);
+        match end? {
+            Some(end) if end.is_killed() && is_out_of_memory => {
+                report(&Report::Ended(TaskEnd::OutOfMemory), &[])
+            }
+            Some(end) => report(&Report::Ended(end), &[]),
+            None => Ok(()),
+        }
+    });
     if let Err(failure) = end {
         // The daemon may be the one that is gone; then nobody is left to be told.
         report(&Report::Failed(failure), &[]).ok();
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+/// Forgets the daemon, and waits for what to start: the message, and the control groups that it names.
+fn described() -> Result<(Message, Vec<Group>), Failure> {
+    sys::close_on_exec_from(3).at(Step::Descriptors, "close_range")?;
+    std::env::set_current_dir("/").at(Step::Session, "/")?;
+    oom::unprotect().at(Step::Session, "oom_score_adj")?;
+    let begin = next(upstream(), Wait::Yes)?;
+    let begin = begin.ok_or_else(|| Failure::new(Step::Message, "begin", Errno::PIPE))?;
+    let file = begin.descriptors.first().and_then(|file| file.try_clone().ok());
+    let spec = file.and_then(|file| CheckedSpec::read(file.into()));
+    let spec = spec.ok_or_else(|| Failure::new(Step::Message, "description", Errno::BADMSG))?;
+    Ok((begin, spec.confinement().groups.clone()))
 }
 
 struct Helper {
@@ -45,12 +73,7 @@ struct Helper {
 }
 
 impl Helper {
-    fn begin() -> Result<Self, Failure> {
-        sys::close_on_exec_from(3).at(Step::Descriptors, "close_range")?;
-        std::env::set_current_dir("/").at(Step::Session, "/")?;
-        forget_oom_rank().at(Step::Session, "oom_score_adj")?;
-        let begin = next(upstream(), Wait::Yes)?;
-        let begin = begin.ok_or_else(|| Failure::new(Step::Message, "begin", Errno::PIPE))?;
+    fn begin(begin: Message) -> Result<Self, Failure> {
         sys::unshare_pids_and_ipc().at(Step::Namespaces, "unshare")?;
         let (socket, theirs) = channel::pair().at(Step::Init, "socketpair")?;
         let init = Command::new(SELF)
@@ -81,8 +104,9 @@ impl Helper {
         })
     }
 
-    /// Serves both sides until the first process is gone, and everything in its namespace with it.
-    fn watch(mut self) -> Result<(), Failure> {
+    /// Serves both sides until the first process is gone, and everything in its namespace with it. Gives how the command ended,
+    /// unless a failure was reported.
+    fn watch(mut self) -> Result<Option<TaskEnd>, Failure> {
         let mut daemon_lives = true;
         loop {
             let ready = self.wait(daemon_lives)?;
@@ -218,15 +242,15 @@ impl Helper {
         rustix::process::pidfd_send_signal(&self.init_process, Signal::KILL).ok();
     }
 
-    fn conclude(mut self) -> Result<(), Failure> {
+    fn conclude(mut self) -> Result<Option<TaskEnd>, Failure> {
         while self.init_socket.is_some() && self.hear_init().is_ok() {}
         let status = self.init.wait().at(Step::Init, "wait")?;
         if self.has_failed {
-            return Ok(());
+            return Ok(None);
         }
         let killed = std::os::unix::process::ExitStatusExt::signal(&status);
         match self.end.or_else(|| killed.map(TaskEnd::Signalled)) {
-            Some(end) => report(&Report::Ended(end), &[]),
+            Some(end) => Ok(Some(end)),
             None => Err(Failure::new(Step::Init, "ended without a word", Errno::CHILD)),
         }
     }
@@ -236,11 +260,4 @@ struct Ready {
     init_ended: bool,
     init_said: bool,
     daemon_said: bool,
-}
-
-/// The daemon may be protected from the kernel's hunt for memory; its tasks are not.
-fn forget_oom_rank() -> std::io::Result<()> {
-    let path = "/proc/self/oom_score_adj";
-    let rank = fs::read_to_string(path)?;
-    if rank.starts_with('-') { fs::write(path, "0") } else { Ok(()) }
 }

@@ -12,6 +12,7 @@ fn plain() -> LaunchSpec {
         hide: vec!["/state".into(), OsStr::from_bytes(b"/not utf8 \xff").into()],
         test: vec!["true".into()],
         variables: vec![secret("DB", "pw")],
+        confinement: Confinement::default(),
     }
 }
 

@@ -1,0 +1,182 @@
+//! A task that takes all that it can: processes, memory, CPU, the kernel's wide doors, the node port. Its neighbour and the daemon go
+//! on.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Command;
+
+use tests::{Daemon, Node, skipped, wait_for, wait_until};
+
+/// Prints how each of its arguments ends: `ok`, or the name of an error.
+const TRYING: &str = r#"
+import ctypes, errno, os, socket, sys, threading, time
+from socket import *
+libc = ctypes.CDLL(None, use_errno=True)
+def call(answer):
+    if answer < 0: raise OSError(ctypes.get_errno(), "")
+for attempt in sys.argv[1:]:
+    try: eval(attempt); print("ok")
+    except OSError as error: print(errno.errorcode[error.errno])
+"#;
+
+const THREADS: &str = r#"
+import _thread, time
+_thread.stack_size(1 << 16)
+count = 1
+try:
+    while count < 5000: _thread.start_new_thread(time.sleep, (1000,)); count += 1
+except RuntimeError: pass
+print("threads:", count, flush=True)
+"#;
+
+/// A node of root's with Python for its tasks, whose daemon has control groups.
+fn node_with(environment: &[(&str, &str)]) -> Option<Node> {
+    if !tests::node::is_root() {
+        skipped("needs root, who has control groups");
+        return None;
+    }
+    if Command::new("/usr/bin/python3").arg("--version").output().is_err() {
+        skipped("needs python3");
+        return None;
+    }
+    let own = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    Some(Node::for_test()?.with_address().with_environment(own.collect()))
+}
+
+/// Unless it says at its start that it lacks something.
+fn started<'a>(node: &'a Node, lack: &str) -> Option<Daemon<'a>> {
+    let daemon = node.start_cluster();
+    if daemon.log().contains(lack) {
+        skipped(&format!("cofferd says \"{lack}\" here"));
+        return None;
+    }
+    Some(daemon)
+}
+
+fn start_once(node: &Node, name: &str, flags: &str, command: &[&str]) {
+    let line = format!("service create -d --restart-condition none --name {name} {flags} --");
+    node.coffer(&[&line.split_whitespace().collect::<Vec<_>>(), command].concat()).said();
+}
+
+fn error_of(node: &Node, service: &str) -> String {
+    wait_for("the task fails", || {
+        let error =
+            node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service]).said();
+        (!error.trim().is_empty()).then_some(error)
+    })
+}
+
+fn assert_ends(node: &Node, attempts: &[(String, &str)]) {
+    let mut args = vec!["run", "--", "python3", "-c", TRYING];
+    args.extend(attempts.iter().map(|(attempt, _)| attempt.as_str()));
+    let said = node.coffer(&args).said();
+    let ends: Vec<_> =
+        attempts.iter().map(|(attempt, _)| attempt.clone()).zip(said.lines()).collect();
+    assert_eq!(ends, attempts);
+}
+
+#[test]
+fn a_task_gets_no_namespace_no_raw_socket_and_none_of_the_kernels_wide_doors() {
+    let Some(node) = node_with(&[]) else { return };
+    let Some(_daemon) = started(&node, "no seccomp filter") else { return };
+    let syscall = |number, first: i32| format!("call(libc.syscall({number}, {first}, 0, 0, 0, 0))");
+    assert_ends(
+        &node,
+        &[
+            (syscall(libc::SYS_unshare, libc::CLONE_NEWUSER), "EPERM"),
+            (syscall(libc::SYS_clone, libc::CLONE_NEWUSER | libc::SIGCHLD), "EPERM"),
+            (syscall(libc::SYS_clone3, 0), "ENOSYS"),
+            (syscall(libc::SYS_io_uring_setup, 1), "EPERM"),
+            (syscall(libc::SYS_keyctl, 0), "EPERM"),
+            (syscall(libc::SYS_bpf, 0), "EPERM"),
+            (syscall(libc::SYS_personality, libc::ADDR_NO_RANDOMIZE), "EPERM"),
+            (syscall(libc::SYS_personality, 0), "ok"),
+            (syscall(libc::SYS_getpid | 0x4000_0000, 0), "ENOSYS"),
+            ("socket(AF_INET, SOCK_RAW, IPPROTO_TCP)".into(), "EPERM"),
+            ("socket(AF_PACKET, SOCK_RAW)".into(), "EAFNOSUPPORT"),
+            ("socket(AF_VSOCK, SOCK_STREAM)".into(), "EAFNOSUPPORT"),
+            ("socket(AF_INET, SOCK_STREAM, 262)".into(), "EPROTONOSUPPORT"),
+            ("socket(AF_INET, SOCK_DGRAM), socketpair(), if_nameindex()".into(), "ok"),
+            ("threading.Thread().start(), os.system('true')".into(), "ok"),
+        ],
+    );
+}
+
+#[test]
+fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
+    let Some(node) = node_with(&[]) else { return };
+    let Some(_daemon) = started(&node, "can reach the node port") else { return };
+    let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
+    let other = TcpListener::bind((host, 0)).unwrap();
+    let other = other.local_addr().unwrap().port();
+    assert_ends(
+        &node,
+        &[
+            (format!("socket().connect(('{host}', {port}))"), "EPERM"),
+            (format!("socket(AF_INET6).connect(('::ffff:{host}', {port}))"), "EPERM"),
+            (format!("socket().sendto(b'x', MSG_FASTOPEN, ('{host}', {port}))"), "EPERM"),
+            // While no daemon has it, a task could take its place.
+            (format!("socket().bind(('127.0.0.77', {port}))"), "EPERM"),
+            (format!("socket().connect(('{host}', {other}))"), "ok"),
+            ("create_server(('', 0))".into(), "ok"),
+        ],
+    );
+}
+
+#[test]
+fn a_fork_bomb_and_a_task_that_takes_all_memory_harm_neither_a_neighbour_nor_the_daemon() {
+    let Some(node) = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]) else { return };
+    let Some(daemon) = started(&node, "tasks are not limited") else { return };
+    node.secret("pw", b"before");
+    let reads = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
+    start_once(&node, "neighbour", "--secret pw", &reads);
+    node.logs_with("neighbour", "before");
+
+    let bomb = "import os\nwhile True:\n try: os.fork()\n except OSError: os.write(1, b'full\\n'); os.execlp('sleep', 'sleep', '1000')";
+    start_once(&node, "bomb", "--limit-pids 20", &["python3", "-c", bomb]);
+    node.logs_with("bomb", "full");
+    let hog = |mib| format!("all = [b'x' * (1 << 20) for _ in range({mib})]");
+    for (name, flags, mib) in [("bounded", "--limit-memory 32m", 100), ("unbounded", "", 1_000)] {
+        start_once(&node, name, flags, &["python3", "-c", &hog(mib)]);
+        assert!(error_of(&node, name).contains("out of memory"), "{name}");
+    }
+
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"after").said();
+    node.logs_with("neighbour", "after");
+    daemon.end();
+}
+
+#[test]
+fn a_task_has_the_processes_and_the_cpu_that_its_service_says_and_leaves_no_group() {
+    let Some(node) = node_with(&[]) else { return };
+    let Some(_daemon) = started(&node, "tasks are not limited") else { return };
+    for (name, flags, expected) in
+        [("usual", "", "threads: 4096"), ("few", "--limit-pids 7", "threads: 7")]
+    {
+        start_once(&node, name, flags, &["python3", "-c", THREADS]);
+        assert!(node.logs_with(name, "threads:").0.contains(expected), "{name}");
+    }
+    // A busy machine only makes it take longer.
+    let spins = "import time\nbegan, end = time.time(), time.process_time() + 0.3\n\
+                 while time.process_time() < end: pass\nprint('is slowed:', time.time() - began > 0.8)";
+    start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", spins]);
+    assert!(node.logs_with("slow", "is slowed:").0.contains("True"));
+    let limits = node.coffer(&["service", "inspect", "slow"]).said();
+    assert!(limits.contains("\"NanoCPUs\": 250000000"), "{limits}");
+
+    let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).said();
+    let all = own.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
+    wait_until("no group is left", || {
+        let mut find = Command::new("find");
+        find.args(["/sys/fs/cgroup", "-name", all]).output().unwrap().stdout.is_empty()
+    });
+}
+
+#[test]
+fn the_daemon_is_killed_last_and_its_tasks_are_not_protected() {
+    let Some(node) = node_with(&[]) else { return };
+    let Some(daemon) = started(&node, "may kill cofferd") else { return };
+    let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
+    assert!(score.starts_with('-'), "{score}");
+    assert_eq!(node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).word(), "0");
+}

@@ -1,0 +1,113 @@
+//! The control group of one task in one hierarchy. The task's helper makes and removes it, and the group of all tasks with the first
+//! and the last of them: so both outlive a daemon exactly if the task does.
+
+use std::fmt::Display;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use vault_memory::filters;
+
+/// Another helper may remove the group of all tasks between two steps of this one.
+const TRIES: usize = 100;
+
+/// A group to be made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Group {
+    pub(in crate::runner) path: PathBuf,
+    pub(in crate::runner) is_v2: bool,
+    /// For the group above, which has all tasks.
+    pub(in crate::runner) of_all: Vec<Setting>,
+    pub(in crate::runner) of_task: Vec<Setting>,
+    pub(in crate::runner) closed_ports: Vec<u16>,
+}
+
+/// What is written to a file of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::runner) struct Setting {
+    pub(in crate::runner) file: String,
+    pub(in crate::runner) value: String,
+}
+
+/// What failed with a group.
+pub(in crate::runner) struct GroupError {
+    pub(in crate::runner) subject: String,
+    pub(in crate::runner) source: io::Error,
+}
+
+fn at(subject: &str) -> impl FnOnce(io::Error) -> GroupError {
+    move |source| GroupError { subject: subject.to_owned(), source }
+}
+
+impl Setting {
+    pub(super) fn new(file: &str, value: impl Display) -> Self {
+        Self { file: file.to_owned(), value: value.to_string() }
+    }
+
+    pub(super) fn write(&self, group: &Path) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(group.join(&self.file));
+        match file.and_then(|mut file| file.write_all(self.value.as_bytes())) {
+            // A kernel without swap.
+            Err(error) if error.kind() == ErrorKind::NotFound && self.file.contains("swap") => {
+                Ok(())
+            }
+            other => other,
+        }
+    }
+}
+
+impl Group {
+    fn all(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
+    /// Makes it, without a process.
+    pub(in crate::runner) fn make(&self) -> Result<(), GroupError> {
+        let mut tries = (0..TRIES).map(|_| DirBuilder::new().recursive(true).create(&self.path));
+        let made = tries
+            .find(|made| !made.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
+        made.unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
+            .map_err(at(&self.path.to_string_lossy()))?;
+        for (group, settings) in [(self.all(), &self.of_all), (&self.path, &self.of_task)] {
+            // Runtimes such as Java's read their limits there.
+            fs::set_permissions(group, fs::Permissions::from_mode(0o755)).map_err(at("chmod"))?;
+            for setting in settings {
+                match setting.write(group) {
+                    // Version 1 lowers no limit below what is in use: the tasks of the daemon before keep theirs.
+                    Err(error) if error.kind() == ErrorKind::ResourceBusy && !self.is_v2 => {}
+                    written => written.map_err(at(&setting.file))?,
+                }
+            }
+        }
+        if self.closed_ports.is_empty() {
+            return Ok(());
+        }
+        close_ports(&self.path, &self.closed_ports).map_err(at("closing the node port"))
+    }
+
+    /// Moves the calling process, which has one thread, into it.
+    pub(in crate::runner) fn join(&self) -> Result<(), GroupError> {
+        // A thread that moves itself waits for no other CPU; a process takes milliseconds.
+        let file = if self.is_v2 { "cgroup.procs" } else { "tasks" };
+        Setting::new(file, 0).write(&self.path).map_err(at(file))
+    }
+
+    /// Whether the kernel killed a process of it for want of memory.
+    pub(in crate::runner) fn ran_out_of_memory(&self) -> bool {
+        let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
+        let counts = fs::read_to_string(self.path.join(file)).unwrap_or_default();
+        counts.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
+    }
+
+    /// The kernel removes no group that is in use.
+    pub(in crate::runner) fn remove(&self) {
+        fs::remove_dir(&self.path).ok();
+        fs::remove_dir(self.all()).ok();
+    }
+}
+
+pub(super) fn close_ports(group: &Path, ports: &[u16]) -> io::Result<()> {
+    filters::close_ports(File::open(group)?.as_fd(), ports)
+}

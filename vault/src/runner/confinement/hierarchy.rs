@@ -1,0 +1,187 @@
+//! The hierarchies of control groups in which this daemon may make groups: the one of version 2, and those of version 1 that have a
+//! controller which it needs.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::group::{Setting, close_ports};
+
+/// Version 2 lets no group have both processes and controllers for its children, so the daemon's processes move here.
+const DAEMON: &str = "coffer-daemon";
+
+/// What limits one thing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Controller {
+    Memory,
+    Pids,
+    Cpu,
+}
+
+impl Controller {
+    pub(super) const ALL: [Self; 3] = [Self::Memory, Self::Pids, Self::Cpu];
+
+    /// The kernel's word, and that behind `--limit-`.
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Pids => "pids",
+            Self::Cpu => "cpu",
+        }
+    }
+
+    fn among(words: &str) -> Vec<Self> {
+        let is_there = |one: &Self| words.split([',', ' ', '\n']).any(|word| word == one.word());
+        Self::ALL.into_iter().filter(is_there).collect()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Hierarchy {
+    pub(super) mount: PathBuf,
+    /// The group that the daemon was started in.
+    pub(super) base: PathBuf,
+    pub(super) is_v2: bool,
+    pub(super) controllers: Vec<Controller>,
+    pub(super) closes_ports: bool,
+}
+
+/// Those in which a group of this name can be made, and is of use.
+pub(super) fn find(name: &str) -> Vec<Hierarchy> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let all = parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
+    all.into_iter().filter_map(|hierarchy| hierarchy.tried(name)).collect()
+}
+
+/// Of the process's groups and its mounts. The controllers of version 2 stand in neither.
+fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
+    let hierarchy = |line: &str| {
+        let (words, own) = line.split_once(':')?.1.split_once(':')?;
+        let (is_v2, controllers) = (words.is_empty(), Controller::among(words));
+        // The last one covers those before it.
+        let (mount, own) = mounts.lines().rev().find_map(|line| {
+            let (place, kind) = line.split_once(" - ")?;
+            let is_it = match kind.split(' ').collect::<Vec<_>>()[..] {
+                ["cgroup2", ..] => is_v2,
+                ["cgroup", _, options] => {
+                    !controllers.is_empty() && Controller::among(options) == controllers
+                }
+                _ => false,
+            };
+            let mut place = place.split(' ').skip(3).filter(|_| is_it);
+            let own = Path::new(own).strip_prefix(place.next()?).ok()?;
+            Some((PathBuf::from(place.next()?), own))
+        })?;
+        // A supervisor that was moved starts the next daemon there.
+        let base = mount.join(own.parent().filter(|_| own.ends_with(DAEMON)).unwrap_or(own));
+        Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
+    };
+    groups.lines().filter_map(hierarchy).collect()
+}
+
+impl Hierarchy {
+    /// With what works in it, if anything does.
+    fn tried(mut self, name: &str) -> Option<Self> {
+        // Only a group has this file: a mount may be covered.
+        fs::metadata(self.base.join("cgroup.procs")).ok()?;
+        let (all, probe) = (self.base.join(name), self.base.join(name).join("probe"));
+        // What helpers left behind that were killed. The kernel removes no group that is in use.
+        for group in fs::read_dir(&all).into_iter().flatten().flatten() {
+            fs::remove_dir(group.path()).ok();
+        }
+        fs::create_dir_all(&probe).ok()?;
+        self.closes_ports = self.is_v2 && close_ports(&probe, &[]).is_ok();
+        fs::remove_dir(probe).and_then(|()| fs::remove_dir(all)).ok();
+        if self.is_v2 {
+            let offered = fs::read_to_string(self.base.join("cgroup.controllers"));
+            self.controllers = Controller::among(&offered.unwrap_or_default());
+            if self.delegate().is_none() {
+                self.controllers.clear();
+            }
+        }
+        Some(self).filter(|found| found.closes_ports || !found.controllers.is_empty())
+    }
+
+    /// What gives the controllers to a group's children, where that takes a step.
+    pub(super) fn delegation(&self) -> Option<Setting> {
+        let words: Vec<_> = self.controllers.iter().map(|one| format!("+{}", one.word())).collect();
+        (self.is_v2 && !words.is_empty())
+            .then(|| Setting::new("cgroup.subtree_control", words.join(" ")))
+    }
+
+    /// Takes that step in the daemon's own group.
+    fn delegate(&self) -> Option<()> {
+        let delegation = self.delegation()?;
+        // The root of all groups has no type, and may have processes.
+        if self.base.join("cgroup.type").exists() {
+            let processes = fs::read_to_string(self.base.join("cgroup.procs")).ok()?;
+            self.is_ours(&processes).then_some(())?;
+            let daemon = self.base.join(DAEMON);
+            fs::create_dir_all(&daemon).ok()?;
+            for process in processes.lines() {
+                // It may have ended.
+                Setting::new("cgroup.procs", process).write(&daemon).ok();
+            }
+        }
+        delegation.write(&self.base).ok()
+    }
+
+    /// systemd marks the groups that it leaves to their services. It could start no reload in another one that has children.
+    fn is_ours(&self, processes: &str) -> bool {
+        let has = |mark| rustix::fs::getxattr(&self.base, mark, &mut [0; 8]).is_ok();
+        let is_cofferd = |process| {
+            fs::read_to_string(format!("/proc/{process}/comm"))
+                .is_ok_and(|name| name.starts_with("cofferd"))
+        };
+        let has_systemd = Path::new("/run/systemd/system").exists();
+        has("trusted.delegate")
+            || has("user.delegate")
+            || !has_systemd && processes.lines().all(is_cofferd)
+    }
+
+    /// The lowest limit of the daemon's group and of those above it.
+    pub(super) fn bound(&self, controller: Controller) -> Option<u64> {
+        let file = match (controller, self.is_v2) {
+            (Controller::Memory, true) => "memory.max",
+            (Controller::Memory, false) => "memory.limit_in_bytes",
+            (Controller::Pids, _) => "pids.max",
+            (Controller::Cpu, _) => return None,
+        };
+        let groups = self.base.ancestors().take_while(|group| group.starts_with(&self.mount));
+        groups.filter_map(|group| number(&group.join(file))).min()
+    }
+}
+
+/// Of a file of the kernel's that holds one.
+pub(super) fn number(file: &Path) -> Option<u64> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_daemons_groups_are_found_in_either_version_and_in_a_container() {
+        let v2 = "30 2 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
+        let v1 = "31 2 0:27 /docker/1f /c/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
+                  32 2 0:28 / /c/cpuset rw - cgroup cgroup rw,cpuset\n\
+                  33 2 0:29 / /c/memory rw - cgroup cgroup rw,memory";
+        for (groups, mounts, expected) in [
+            (
+                "0::/system.slice/coffer.service",
+                v2,
+                &["/sys/fs/cgroup/system.slice/coffer.service"][..],
+            ),
+            ("0::/coffer.service/coffer-daemon", v2, &["/sys/fs/cgroup/coffer.service"]),
+            (
+                "3:cpuset:/\n2:cpu,cpuacct:/docker/1f/a\n1:memory:/b\n0::/",
+                v1,
+                &["/c/cpu,cpuacct/a", "/c/memory/b"],
+            ),
+            ("2:cpu,cpuacct:/elsewhere\n1:pids:/", v1, &[]),
+        ] {
+            let found: Vec<_> = parse(groups, mounts).into_iter().map(|one| one.base).collect();
+            assert_eq!(found, expected.iter().map(PathBuf::from).collect::<Vec<_>>(), "{groups}");
+        }
+    }
+}
