@@ -201,6 +201,14 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
     Ok(names)
 }
 
+/// A file with these bytes that is never swapped, and that only descriptors lead to.
+pub fn nameless_file(bytes: &[u8]) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDWR | OFlags::TMPFILE | OFlags::CLOEXEC;
+    let mut file = std::fs::File::from(rustix::fs::openat(writable()?, ".", flags, Mode::empty())?);
+    io::Write::write_all(&mut file, bytes)?;
+    Ok(file.into())
+}
+
 /// A new file system, attached nowhere.
 fn writable() -> io::Result<OwnedFd> {
     let context = match superblock("tmpfs", &["noswap"]) {

@@ -54,6 +54,35 @@ fn a_task_does_not_feel_that_its_daemon_is_killed() {
     node.assert_nothing_runs();
 }
 
+/// As that of Debian 12.
+#[test]
+fn a_task_outlives_its_daemon_on_a_kernel_without_secret_memory() {
+    let Some(node) = node() else { return };
+    let step =
+        |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
+    let without = [
+        step(libc::BPF_LD | libc::BPF_ABS, 0, 0),
+        step(libc::BPF_JMP | libc::BPF_JEQ, 1, libc::SYS_memfd_secret.try_into().unwrap()),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
+        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+    ];
+    // For this thread and what it starts.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            vault_memory::filters::install_seccomp(&without).unwrap();
+            let supervisor = supervised(&node);
+            node.service("web", &["pw"], "while sleep 0.1; do cat /run/secrets/pw; echo; done");
+            node.logs_with("web", "one");
+            kill_daemon(&node);
+            node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+            node.logs_with("web", "two");
+            let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]);
+            assert_eq!(tasks.said(), "Running\n");
+            supervisor.end();
+        });
+    });
+}
+
 /// A later version says more to the other processes of its node than this one knows, and may have another supervisor above it.
 #[test]
 fn a_task_feels_neither_an_upgrade_nor_the_way_back() {

@@ -214,7 +214,14 @@ impl Record {
         ties: &Ties,
         files: &DeliveredFiles,
     ) -> io::Result<()> {
-        let record = unseen::make(&self.encode())?;
+        let bytes = self.encode();
+        let record = match unseen::make(&bytes) {
+            // Off by default before Linux 6.5, where tasks have their secrets as such files anyway.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                fusefs::ram::nameless_file(&bytes)
+            }
+            made => made,
+        }?;
         let Ties { socket, stdout, stderr, namespace } = ties;
         let mut all = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
         all.extend(files.secrets.descriptors());
