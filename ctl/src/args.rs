@@ -20,6 +20,7 @@ mod settings;
 mod stack;
 mod stream;
 mod token;
+mod trust;
 mod value;
 mod volume;
 mod word;
@@ -102,6 +103,13 @@ pub(crate) use stream::TailArgs;
 pub(crate) use token::CreateTokenArgs;
 pub(crate) use token::JoinTokenArgs;
 pub(crate) use token::TokenCommand;
+pub(crate) use trust::AccessTokenCommand;
+pub(crate) use trust::AddIssuerArgs;
+pub(crate) use trust::CreateAccessTokenArgs;
+pub(crate) use trust::IssuerCommand;
+pub(crate) use trust::ProgramArgs;
+pub(crate) use trust::TrustArgs;
+pub(crate) use trust::TrustCommand;
 pub(crate) use value::ChangeArgs;
 pub(crate) use value::CreateArgs;
 pub(crate) use value::RotateArgs;
@@ -117,7 +125,7 @@ pub(crate) use words::parse as parse_words;
 #[command(name = "coffer", version, max_term_width = 100)]
 #[command(
     after_help = "Start here:\n  coffer dev             shows the whole way on a throw-away cluster\n  \
-                  coffer access --help   shows how to let a colleague in\n"
+                  coffer access --help   shows how to let a colleague or a CI pipeline in\n"
 )]
 struct Cli {
     /// Daemon socket to connect to

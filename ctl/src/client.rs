@@ -18,6 +18,7 @@ mod services;
 mod socket;
 mod streams;
 mod tokens;
+mod trust;
 mod waiting;
 
 use std::error::Error as _;
@@ -71,7 +72,10 @@ pub(crate) use access::binding;
 pub(crate) use backup::BackupKey;
 pub(crate) use backup::Restored;
 pub(crate) use backup::SendError;
-pub(crate) use login::challenge;
+pub(crate) use login::Answered;
+pub(crate) use login::Entrance;
+pub(crate) use login::LoginRequest;
+pub(crate) use login::LoginResponse;
 pub(crate) use policy::AccessRequest;
 pub(crate) use policy::Effect;
 pub(crate) use policy::FactChange;
@@ -87,6 +91,12 @@ pub(crate) use proto::v1::Warning;
 pub(crate) use reading::ReadSecret;
 pub(crate) use services::LogLines;
 pub(crate) use streams::Answers;
+pub(crate) use trust::AccessToken;
+pub(crate) use trust::AddedLogin;
+pub(crate) use trust::Issuer;
+pub(crate) use trust::ListedIssuer;
+pub(crate) use trust::NewLogin;
+pub(crate) use trust::NewWay;
 
 /// Why a call brought no answer that can be used.
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +134,8 @@ pub(crate) enum Refusal {
     Precondition,
     /// The caller lacks a right.
     Permission,
+    /// It may go well in a moment.
+    Unavailable,
     Other,
 }
 
@@ -371,6 +383,7 @@ fn translate(host: &Host, status: &Status) -> CallError {
         Code::OutOfRange => Refusal::OutOfRange,
         Code::FailedPrecondition => Refusal::Precondition,
         Code::PermissionDenied => Refusal::Permission,
+        Code::Unavailable => Refusal::Unavailable,
         _ => Refusal::Other,
     };
     CallError::Refused { message, refusal }

@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub(crate) identity: String,
     /// A private SSH key, or the public key of one in the agent.
     pub(crate) ssh_key: PathBuf,
+    /// In its place: the provider of OIDC. A program has neither.
+    pub(crate) provider: Option<String>,
     /// When the last login ends by itself: nanoseconds since 1970.
     pub(crate) session_until: i64,
 }
@@ -106,6 +108,7 @@ impl Context {
             root: fields["Root"].as_str()?.to_owned(),
             identity: fields["Identity"].as_str()?.to_owned(),
             ssh_key: fields["SSHKey"].as_str()?.into(),
+            provider: fields["OIDC"].as_str().map(str::to_owned),
             session_until: fields["SessionUntil"].as_i64()?,
         })
     }
@@ -121,6 +124,7 @@ impl Context {
             "Root": self.root,
             "Identity": self.identity,
             "SSHKey": self.ssh_key.to_string_lossy(),
+            "OIDC": self.provider,
             "SessionUntil": self.session_until,
         });
         format!("{fields:#}\n")
@@ -215,6 +219,7 @@ mod tests {
                 root: "root\n".to_owned(),
                 identity: "alice".to_owned(),
                 ssh_key: "/keys/id".into(),
+                provider: Some("corp".to_owned()),
                 session_until: i64::MAX,
             };
             let read = Context::parse(&name, context.to_text().as_bytes());

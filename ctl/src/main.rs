@@ -15,6 +15,7 @@ mod filter;
 mod folder;
 mod grant;
 mod host;
+mod http;
 mod human;
 mod inspect;
 mod limits;
@@ -32,6 +33,7 @@ mod session;
 mod signals;
 mod table;
 mod template;
+mod tls;
 
 use std::process::ExitCode;
 

@@ -22,6 +22,8 @@ pub const SERVER_NAME: &str = "coffer-api";
 pub const SSH_NAMESPACE: &str = "coffer-login";
 
 const SCHEME: &str = "coffer://";
+/// The cluster's ID follows.
+const ROOT_NAME: &str = "Coffer API Root ";
 const ROOT_LIFETIME_SECS: u64 = 20 * 365 * 24 * 3_600;
 /// Of a manager's certificate and of a session's. Managers make theirs anew long before, and a session ends by its record.
 pub const LIFETIME_SECS: u64 = 7 * 24 * 3_600;
@@ -91,6 +93,14 @@ pub fn message(cluster: &str, challenge: &[u8], session: &KeyDigest) -> Vec<u8> 
     parts.into_iter().flat_map(ssh::with_length).collect()
 }
 
+/// The cluster that an API root was made for. A manager that was taken over could name another one, to be given a JWT for that.
+pub fn cluster_of(root_pem: &str) -> Option<String> {
+    let der = pem::pem_to_der(root_pem).ok()?.pop()?;
+    let (_, root) = x509_parser::parse_x509_certificate(&der).ok()?;
+    let name = root.subject().iter_common_name().next()?.as_str().ok()?;
+    name.strip_prefix(ROOT_NAME).map(str::to_owned)
+}
+
 /// One certificate in PEM.
 pub fn certificate_pem(der: &[u8]) -> String {
     pem::format(CERTIFICATE, der)
@@ -141,7 +151,7 @@ impl Issuing {
     }
 
     fn root_params(self, cluster: &str, key: &SigningKey<'_>) -> CertificateParams {
-        let name = format!("Coffer API Root {cluster}");
+        let name = format!("{ROOT_NAME}{cluster}");
         let mut params = self.params(&name, &key.public_key(), ROOT_LIFETIME_SECS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

@@ -13,6 +13,13 @@ pub enum PemError {
     Empty,
 }
 
+/// Where systems keep the certificates that they trust, each in one file: Debian and Alpine, Fedora, SUSE.
+pub const SYSTEM_BUNDLES: [&str; 3] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+];
+
 /// What a certificate's block is called.
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 /// Characters of base64 in a line.

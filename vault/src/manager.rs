@@ -12,7 +12,10 @@ pub mod disk_lock;
 mod external;
 mod files;
 mod growth;
+mod https;
 pub(crate) mod init;
+mod issuer_keys;
+mod logins;
 pub(crate) mod manager_poll;
 pub mod meters;
 pub mod node_sessions;
@@ -67,6 +70,7 @@ use crate::tls::{Dialer, Tls, TlsError};
 use controller_status::Controllers;
 use disk_lock::Locking;
 use growth::UnderWay;
+use issuer_keys::IssuerKeys;
 use meters::Meters;
 use node_sessions::Sessions;
 use rate_limit::RateLimits;
@@ -80,6 +84,7 @@ pub use crl::CrlRefused;
 pub use external::ExternalError;
 pub use files::Files;
 pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
+pub(crate) use logins::{JwtLoginError, SetIssuerError};
 pub use rate_limit::Limited;
 pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
 pub use secrets::{NewSecret, NextVersion, Readers};
@@ -226,6 +231,7 @@ pub struct Manager {
     sessions: Sessions,
     renewals: Mutex<Renewals>,
     rate_limits: RateLimits,
+    issuer_keys: IssuerKeys,
     reports: Reports,
     controllers: Controllers,
     /// Whether nobody leads for so long that others may be missing for their certificates alone.
@@ -318,6 +324,7 @@ impl Manager {
             sessions: Sessions::default(),
             renewals: Mutex::default(),
             rate_limits: RateLimits::default(),
+            issuer_keys: IssuerKeys::default(),
             reports: Reports::default(),
             controllers: Controllers::default(),
             is_lost: AtomicBool::new(false),

@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use verifier::{AnyKey, KeyAlone, Known, PeerVerifier};
 
-pub(crate) use authority::to_authority;
+pub(crate) use authority::{to_authority, to_issuer};
 pub use dial::{Dialer, Lane, dial_once, is_believed};
 pub(crate) use dial::{Shown, dial_shown};
 pub use verifier::Exceptions;

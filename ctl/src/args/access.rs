@@ -15,6 +15,7 @@ use super::RequestCommand;
 use super::duration;
 use super::moment;
 use super::moment::Moment;
+use super::trust::TrustCommand;
 
 /// Below the list of commands: the whole way for a newcomer.
 pub(super) const GUIDE: &str = "\
@@ -26,6 +27,11 @@ To let a colleague read the secrets whose names begin with 'shop-':
   3. Send alice the line that this prints. On her machine, with her SSH key:
        coffer login coffer://...
        coffer secret read shop-db
+
+To let a CI pipeline read one secret, do step 1, and then this. It prints what to put into the
+job; 'coffer access trust --help' has GitLab and Kubernetes, too.
+  coffer access trust ci-shop github repository_id=456789 environment=production \\
+      --role reader --names shop-db
 
 A binding gives an identity or a group a role over names: '*', a prefix such as 'shop-*', or one
 name. The services of a stack 'shop' are called shop_web and so on: they need 'shop_*', too.
@@ -47,6 +53,7 @@ pub(crate) enum AccessCommand {
     /// Let a person in: create an identity, and print the line that it logs in with once
     #[command(
         after_help = "The line can be used once, within 15 minutes. Inviting somebody again adds another SSH key.\n\
+                      With an OIDC provider, the person adds --oidc to the line, and needs no SSH key.\n\
                       --for and --until end the role; to end the identity, use 'coffer access update'.\n\
                       A manager must run with --api-addr: see 'coffer access --help'.\n\n\
                       Examples:\n  coffer access invite alice --role reader --names 'shop-*'\n  \
@@ -54,6 +61,8 @@ pub(crate) enum AccessCommand {
                       coffer access invite carol --addr vault.example.com:2376      no rights yet"
     )]
     Invite(InviteArgs),
+    #[command(flatten)]
+    Trust(TrustCommand),
     /// Give an identity or a group a role over names, or change when that ends
     #[command(
         after_help = "You can give only what you have, and for no longer than you have it.\n\n\
@@ -216,7 +225,7 @@ pub(crate) struct UpdateIdentityArgs {
     /// This user of a manager is the identity when it uses that manager's socket. Creates the identity if it is new
     #[arg(long, value_name = "HOST:UID")]
     pub(crate) add_user: Option<String>,
-    /// Remove an SSH key or a user, as 'inspect' shows them. Logins by it end
+    /// Remove an SSH key, a user or a JWT login, as 'inspect' shows them. Logins by it end
     #[arg(long, value_name = "LOGIN")]
     pub(crate) rm_login: Option<String>,
     #[arg(value_name = "IDENTITY", value_parser = SubjectName::parse)]

@@ -11,12 +11,21 @@ use super::access::RightArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoginCommand {
-    /// Log in to a cluster on other machines, with an SSH key
+    /// Log in to a cluster on other machines: as a person, a CI job or a program
     #[command(
         after_help = "The first time, give the line that 'coffer access invite' printed for you. That makes a context, and \
                       further commands go to it.\nA login lasts 12 hours. After that, commands exit with 4 until you log \
                       in again.\n\n\
+                      A CI job or a program gives the line that 'coffer access trust' or 'coffer access token create' \
+                      printed. Its login lasts 1 hour. Without a flag, the first of these is used:\n  \
+                      COFFER_TOKEN_FILE             names a file with a token\n  \
+                      COFFER_JWT_FILE               names a file with a JWT\n  \
+                      COFFER_JWT                    holds a JWT, as GitLab's 'id_tokens' sets it\n  \
+                      GitHub Actions                is asked for a JWT, with 'permissions: id-token: write'\n  \
+                      /var/run/secrets/coffer/jwt   a projected token of Kubernetes\n  \
+                      an SSH key\n\n\
                       Examples:\n  coffer login coffer://10.0.0.1:2376/... --name prod\n  \
+                      coffer login coffer://10.0.0.1:2376/... --oidc      with a browser\n  \
                       coffer login      again, to the context in use"
     )]
     Login(LoginArgs),
@@ -43,8 +52,25 @@ pub(crate) enum LoginCommand {
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// A private SSH key, or the public key of one in the agent [default: the context's, else the agent's first, else ~/.ssh/id_*]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", group = "way")]
     pub(crate) key: Option<PathBuf>,
+    /// Log in with a browser, at the cluster's OIDC provider; name one if it has several
+    #[arg(long, value_name = "PROVIDER", group = "way")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    pub(crate) oidc: Option<String>,
+    /// The port of 127.0.0.1 that the browser comes back to [default: a free one]
+    #[arg(long, value_name = "PORT", env = "COFFER_OIDC_PORT")]
+    pub(crate) oidc_port: Option<u16>,
+    /// Log in with the JWT in this file
+    #[arg(long, value_name = "FILE|-", group = "way")]
+    pub(crate) jwt_file: Option<PathBuf>,
+    /// Log in with the token in this file
+    #[arg(long, value_name = "FILE|-", group = "way")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Log in with a JWT as this identity; needed if the JWT fits several
+    #[arg(long = "as", value_name = "IDENTITY", value_parser = SubjectName::parse)]
+    #[arg(conflicts_with_all = ["key", "oidc", "token_file"])]
+    pub(crate) identity: Option<SubjectName>,
     /// What to call the context [default: the host in the line]
     #[arg(long, value_name = "CONTEXT", requires = "line")]
     pub(crate) name: Option<String>,

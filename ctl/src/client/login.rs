@@ -1,5 +1,5 @@
 //! The two calls of a key that is no session yet. Each has a connection of its own: a manager closes these within seconds, and
-//! signing may wait for a passphrase or a touch.
+//! between them may come a passphrase, a touch or a browser.
 
 use pki::token::RootDigest;
 use proto::v1;
@@ -14,51 +14,58 @@ use super::unreachable_managers;
 use crate::context::Context;
 use crate::host::Host;
 use crate::session::Session;
+pub(crate) use proto::v1::LoginRequest;
+pub(crate) use proto::v1::LoginResponse;
 
-/// What a manager wants to have signed.
-pub(crate) struct Challenge {
-    pub(crate) cluster_id: String,
-    pub(crate) bytes: Vec<u8>,
-    /// No other manager takes it.
+/// The managers of a context, to a key that is to become a session. The context's own root does not count: a first login has
+/// only a digest.
+pub(crate) struct Entrance<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) root: RootDigest,
+    pub(crate) session: &'a Session,
+}
+
+/// What a manager said, and which one it was.
+pub(crate) struct Answered<T> {
+    pub(crate) answer: T,
     pub(crate) addr: String,
     /// The API root in PEM.
     pub(crate) root: String,
 }
 
-/// Asks the first manager of a context that answers. The context's own root does not count: a first login has only a digest.
-pub(crate) async fn challenge(
-    context: &Context,
-    root: RootDigest,
-    session: &Session,
-) -> Result<Challenge, CallError> {
-    let host = Host::of(context.clone());
-    let reached = remote::connect(&context.addrs, root, session).await;
-    let remote::Reached { stream, addr, root } =
-        reached.map_err(|unreached| unreachable_managers(&host, unreached))?;
-    let client = Client::over(&host, Box::new(stream)).await?;
-    let call = async { client.access().challenge(v1::ChallengeRequest {}).await.map_err(refusal) };
-    let answer = client.ask(call).await?;
-    let cluster_id = filled(answer.cluster_id, "the cluster's ID")?;
-    Ok(Challenge { cluster_id, bytes: answer.challenge, addr, root })
-}
-
-impl Challenge {
-    /// Makes the key a session. `code` is an invitation's, or empty.
-    pub(crate) async fn answer(
+impl Entrance<'_> {
+    /// Asks the first manager that answers what is to be signed, and about a provider of OIDC if one is named.
+    pub(crate) async fn challenge(
         &self,
-        context: &Context,
-        session: &Session,
-        ssh_signature: String,
-        code: &str,
-    ) -> Result<v1::LoginResponse, CallError> {
-        let host = Host::of(context.clone());
-        let addrs = std::slice::from_ref(&self.addr);
-        let reached = remote::connect(addrs, RootDigest::of(&self.root), session).await;
-        let reached = reached.map_err(|unreached| unreachable_managers(&host, unreached))?;
-        let client = Client::over(&host, Box::new(reached.stream)).await?;
-        let (challenge, code) = (self.bytes.clone(), code.to_owned());
-        let request = v1::LoginRequest { challenge, ssh_signature, code };
-        client.ask(async { client.access().login(request).await.map_err(refusal) }).await
+        provider: Option<String>,
+    ) -> Result<Answered<v1::ChallengeResponse>, CallError> {
+        let Answered { answer: client, addr, root } = self.connect(&self.context.addrs).await?;
+        let request = v1::ChallengeRequest { provider };
+        let answer =
+            client.ask(async { client.access().challenge(request).await.map_err(refusal) }).await?;
+        filled(answer.cluster_id.clone(), "the cluster's ID")?;
+        Ok(Answered { answer, addr, root })
+    }
+
+    /// Makes the key a session: at the manager that was asked before, whose challenge no other one takes, or else at the first.
+    pub(crate) async fn log_in(
+        &self,
+        asked: Option<String>,
+        request: LoginRequest,
+    ) -> Result<Answered<LoginResponse>, CallError> {
+        let addrs = asked.map_or_else(|| self.context.addrs.clone(), |addr| vec![addr]);
+        let Answered { answer: client, addr, root } = self.connect(&addrs).await?;
+        let answer =
+            client.ask(async { client.access().login(request).await.map_err(refusal) }).await?;
+        Ok(Answered { answer, addr, root })
+    }
+
+    async fn connect(&self, addrs: &[String]) -> Result<Answered<Client>, CallError> {
+        let host = Host::of(self.context.clone());
+        let reached = Box::pin(remote::connect(addrs, self.root, self.session)).await;
+        let remote::Reached { stream, addr, root } =
+            reached.map_err(|unreached| unreachable_managers(&host, unreached))?;
+        Ok(Answered { answer: Client::over(&host, Box::new(stream)).await?, addr, root })
     }
 }
 

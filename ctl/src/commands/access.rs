@@ -1,11 +1,13 @@
 //! `coffer access`: identities, groups and bindings. The managers decide what is allowed; this only asks and tells.
 
 mod effects;
+mod issuers;
 mod list;
 pub(crate) mod own;
 mod policy;
 mod requests;
 mod roles;
+mod trust;
 mod words;
 
 use std::io;
@@ -55,6 +57,7 @@ pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), F
         AccessCommand::Request(command) => Box::pin(requests::run(host, command)).await,
         AccessCommand::Policy(command) => Box::pin(policy::run(host, command)).await,
         AccessCommand::Invite(args) => invite(host, args).await,
+        AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
             let until = end.seen_from(clock::now_ns()).unwrap_or(0);
             let asks = binding.names.is_all() && !yes && io::stdin().is_terminal();
@@ -215,10 +218,10 @@ async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
 async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
     let change = IdentityChange {
         name: args.name.to_string(),
-        suspended: None,
         until: args.end.seen_from(clock::now_ns()),
         add_user: args.add_user.unwrap_or_default(),
         remove_login: args.rm_login.unwrap_or_default(),
+        ..IdentityChange::default()
     };
     Client::connect(host).await?.update_identity(change).await?;
     Ok(out::line(args.name)?)

@@ -7,14 +7,12 @@ mod docker;
 mod dotenv;
 mod engine;
 mod env;
-mod http;
 mod json;
 mod kv;
 mod one_time_service;
 mod report;
 mod server;
 mod target;
-mod tls;
 mod vault;
 
 use zeroize::Zeroizing;

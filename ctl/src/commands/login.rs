@@ -1,11 +1,15 @@
-//! `coffer login` and `logout`: an SSH key vouches for a fresh key, which the managers then know as a session.
+//! `coffer login` and `logout`: an SSH key, a JWT or a token vouches for a fresh key, which the managers then know as a session.
 
+mod oidc;
+mod program;
 mod ssh;
+mod web;
 
 use std::io;
 use std::io::IsTerminal as _;
 use std::path::Path;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use pki::login::LoginLine;
 use pki::login::LoginLineError;
@@ -15,9 +19,12 @@ use pki::token::RootDigest;
 use zeroize::Zeroizing;
 
 use crate::args::LoginArgs;
-use crate::client;
+use crate::client::Answered;
 use crate::client::CallError;
 use crate::client::Client;
+use crate::client::Entrance;
+use crate::client::LoginRequest;
+use crate::client::LoginResponse;
 use crate::client::Refusal;
 use crate::context;
 use crate::context::Context;
@@ -34,6 +41,25 @@ use crate::plaintext;
 use crate::prompt;
 use crate::session;
 use crate::session::Session;
+use program::Credential;
+use program::CredentialError;
+pub(super) use program::JWT_VARIABLE;
+pub(super) use program::POD_FOLDER;
+
+/// Nobody is there to repeat a program's command: it waits so long, and tries again, while a manager elects or fetches keys.
+const PROGRAM_PAUSES: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
+
+/// What vouches for the key.
+enum Way {
+    Ssh,
+    /// The provider; empty for the only one.
+    Oidc(String),
+    Program(Credential),
+}
+
+/// A key that has become a session.
+type Entered = (Session, Answered<LoginResponse>);
 
 /// Why no manager is asked.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,20 +73,22 @@ enum LoginError {
         "the context '{0}' is there, with another API root. To replace it, add '--name {0}'; to keep it, give another name"
     )]
     Taken(String),
+    #[error("this manager is too old for OIDC: upgrade it, or log in with an SSH key")]
+    NoOidc,
 }
 
 /// Logs in: by a line, or again to the context in use.
-pub(crate) async fn login(choice: &Choice, args: LoginArgs) -> Result<(), Failure> {
-    let Some(typed) = args.line.map(Zeroizing::new) else {
+pub(crate) async fn login(choice: &Choice, mut args: LoginArgs) -> Result<(), Failure> {
+    let Some(typed) = args.line.take().map(Zeroizing::new) else {
         let host = choice.host()?;
         let known = host.context().ok_or(LoginError::Local)?.clone();
         let root = RootDigest::of(&known.root);
-        return enter(known, root, args.key.as_deref(), "").await.map(drop);
+        return enter(known, root, &args, "").await.map(drop);
     };
     let line = read_line(&typed)?;
     let name = args.name.as_deref().or_else(|| choice.typed_context());
     let code = line.code.as_ref().map(code_text).unwrap_or_default();
-    let name = enter(context_for(&line, name)?, line.root, args.key.as_deref(), &code).await?;
+    let name = enter(context_for(&line, name)?, line.root, &args, &code).await?;
     context::choose(Some(&name))?;
     match Choice::overriding_variable() {
         Some(variable) => out::error_line(format_args!(
@@ -106,6 +134,7 @@ fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure
         root: String::new(),
         identity: String::new(),
         ssh_key: known.map(|known| known.ssh_key.clone()).unwrap_or_default(),
+        provider: known.and_then(|known| known.provider.clone()),
         session_until: 0,
     })
 }
@@ -120,22 +149,29 @@ fn default_name(addr: &str) -> Result<ContextName, ContextError> {
 async fn enter(
     mut context: Context,
     root: RootDigest,
-    key: Option<&Path>,
+    args: &LoginArgs,
     code: &str,
 ) -> Result<ContextName, Failure> {
-    context.ssh_key = ssh_key(&context, key)?;
+    let way = way_of(args, &context, !code.is_empty())?;
+    context.provider = None;
+    context.ssh_key = match way {
+        Way::Ssh => ssh_key(&context, args.key.as_deref())?,
+        Way::Oidc(_) | Way::Program(_) => PathBuf::new(),
+    };
     // An invitation is good once: what could fail behind it fails here.
     session::create_folder(&context.name)?;
     context::create_folder()?;
-    let (session, digest) = Session::generate()?;
-    let challenge = Box::pin(client::challenge(&context, root, &session)).await?;
-    let message = pki::login::message(&challenge.cluster_id, &challenge.bytes, &digest);
-    let signature = ssh::sign(&context.ssh_key, &message)?;
-    let answer = Box::pin(challenge.answer(&context, &session, signature, code)).await;
-    let answer = answer.map_err(|error| refused(error, &context.ssh_key))?;
+    let (session, Answered { answer, addr, root }) = match way {
+        Way::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
+        Way::Oidc(name) => {
+            context.provider = Some(name);
+            Box::pin(by_oidc(&mut context, root, code, args.oidc_port.unwrap_or(0))).await?
+        }
+        Way::Program(credential) => Box::pin(as_program(&context, root, &credential, args)).await?,
+    };
     let context = Context {
-        addrs: addrs(challenge.addr, &context.addrs, answer.other_addrs),
-        root: challenge.root,
+        addrs: addrs(addr, &context.addrs, answer.other_addrs),
+        root,
         identity: answer.identity,
         session_until: answer.session_until,
         ..context
@@ -149,6 +185,79 @@ async fn enter(
         human::to_the_second(context.session_until)
     ))?;
     Ok(context.name)
+}
+
+/// A flag goes first, then how a person logged in last, then what a program finds. Invitations are for people.
+fn way_of(args: &LoginArgs, context: &Context, is_invited: bool) -> Result<Way, Failure> {
+    if let Some(typed) = Credential::typed(args)? {
+        return Ok(Way::Program(typed));
+    }
+    if args.identity.is_some() {
+        return Ok(Way::Program(Credential::found()?.ok_or(CredentialError::Missing)?));
+    }
+    Ok(match args.oidc.as_ref().or(context.provider.as_ref()) {
+        _ if args.key.is_some() => Way::Ssh,
+        Some(provider) => Way::Oidc(provider.clone()),
+        None if is_invited || !context.ssh_key.as_os_str().is_empty() => Way::Ssh,
+        None => Credential::found()?.map_or(Way::Ssh, Way::Program),
+    })
+}
+
+async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<Entered, Failure> {
+    let (session, digest) = Session::generate()?;
+    let entrance = Entrance { context, root, session: &session };
+    let Answered { answer: asked, addr, .. } = entrance.challenge(None).await?;
+    let message = pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
+    let (ssh_signature, code) = (ssh::sign(&context.ssh_key, &message)?, code.to_owned());
+    let request =
+        LoginRequest { challenge: asked.challenge, ssh_signature, code, ..LoginRequest::default() };
+    let answered = entrance.log_in(Some(addr), request).await;
+    Ok((session, answered.map_err(|error| refused(error, &context.ssh_key))?))
+}
+
+/// The context learns the provider's name.
+async fn by_oidc(
+    context: &mut Context,
+    root: RootDigest,
+    code: &str,
+    port: u16,
+) -> Result<Entered, Failure> {
+    let (session, digest) = Session::generate()?;
+    let entrance = Entrance { context, root, session: &session };
+    let asked = entrance.challenge(context.provider.clone()).await?;
+    let issuer = asked.answer.provider.ok_or(LoginError::NoOidc)?;
+    let (jwt, code) = (oidc::id_token(&issuer, &digest, port).await?, code.to_owned());
+    let provider = Some(issuer.name);
+    let request = LoginRequest { jwt, provider: provider.clone(), code, ..LoginRequest::default() };
+    let answered = entrance.log_in(Some(asked.addr), request).await?;
+    context.provider = provider;
+    Ok((session, answered))
+}
+
+/// Each try has a key of its own: one whose answer was lost may be a session already.
+async fn as_program(
+    context: &Context,
+    root: RootDigest,
+    credential: &Credential,
+    args: &LoginArgs,
+) -> Result<Entered, Failure> {
+    let mut pauses = PROGRAM_PAUSES.into_iter();
+    loop {
+        let (session, _) = Session::generate()?;
+        let entrance = Entrance { context, root, session: &session };
+        let identity = args.identity.as_ref().map(ToString::to_string);
+        let request = LoginRequest { identity, ..credential.request(&entrance).await? };
+        match (entrance.log_in(None, request).await, pauses.next()) {
+            (
+                Err(
+                    CallError::Broken { .. }
+                    | CallError::Refused { refusal: Refusal::Unavailable, .. },
+                ),
+                Some(pause),
+            ) => tokio::time::sleep(pause).await,
+            (answered, _) => return Ok((session, answered?)),
+        }
+    }
 }
 
 fn ssh_key(context: &Context, typed: Option<&Path>) -> Result<PathBuf, Failure> {

@@ -711,9 +711,6 @@ pub struct JwtLogIn {
     pub new_name: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub new_id: ::prost::alloc::string::String,
-    /// Its `iss`, `jti` and `sub`, for the audit.
-    #[prost(string, tag = "7")]
-    pub note: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TokenLogIn {

@@ -17,15 +17,22 @@ pub struct Binding {
     #[prost(int64, tag = "4")]
     pub until: i64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChallengeRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChallengeRequest {
+    /// Asks for the provider of OIDC with this name, too; empty for the only one.
+    #[prost(string, optional, tag = "40")]
+    pub provider: ::core::option::Option<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChallengeResponse {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "2")]
     pub challenge: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "40")]
+    pub provider: ::core::option::Option<Issuer>,
 }
+/// With a token, or else a JWT, or else a challenge and its signature.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -36,6 +43,17 @@ pub struct LoginRequest {
     /// The code of an invitation; empty if the SSH key is known.
     #[prost(string, tag = "3")]
     pub code: ::prost::alloc::string::String,
+    /// A program's, for the audience `coffer:CLUSTER-ID`; or a person's ID token, whose nonce is `pki::jwt::nonce`.
+    #[prost(string, tag = "40")]
+    pub jwt: ::prost::alloc::string::String,
+    /// For a person's: the issuer that it is from.
+    #[prost(string, optional, tag = "41")]
+    pub provider: ::core::option::Option<::prost::alloc::string::String>,
+    /// For a program's: the identity that is meant, if it fits several.
+    #[prost(string, optional, tag = "42")]
+    pub identity: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "43")]
+    pub token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginResponse {
@@ -183,7 +201,7 @@ pub struct Subject {
     /// Of an identity.
     #[prost(string, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "SHA256:..." for an SSH key, "host-1:1000" for a user of a manager.
+    /// "SHA256:..." for an SSH key, "host-1:1000" for a user of a manager, "jwt ISSUER CLAIM=VALUE ...".
     #[prost(string, repeated, tag = "5")]
     pub logins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "6")]
@@ -197,6 +215,8 @@ pub struct Subject {
     pub invited_until: i64,
     #[prost(string, tag = "10")]
     pub id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "40")]
+    pub tokens: ::prost::alloc::vec::Vec<AccessToken>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantRequest {
@@ -268,6 +288,9 @@ pub struct UpdateIdentityRequest {
     /// As `Subject.logins` has it. The sessions that came by it end.
     #[prost(string, tag = "5")]
     pub remove_login: ::prost::alloc::string::String,
+    /// The ID of a token. The same holds.
+    #[prost(string, tag = "40")]
+    pub remove_token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateGroupRequest {
@@ -282,6 +305,120 @@ pub struct UpdateGroupRequest {
 pub struct RemoveSubjectRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessToken {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// In a request, 0 means 90 days from now.
+    #[prost(int64, tag = "2")]
+    pub until: i64,
+    /// The networks that it and its sessions may be used from, as `10.0.0.0/8`. None means anywhere.
+    #[prost(string, repeated, tag = "3")]
+    pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first login on the last day that had one; 0 for never.
+    #[prost(int64, tag = "4")]
+    pub used_at: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddLoginRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Is granted along with it. Its subject does not count.
+    #[prost(message, optional, tag = "2")]
+    pub binding: ::core::option::Option<Binding>,
+    /// As in `InviteRequest`.
+    #[prost(string, tag = "3")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(oneof = "add_login_request::Way", tags = "4, 5")]
+    pub way: ::core::option::Option<add_login_request::Way>,
+}
+/// Nested message and enum types in `AddLoginRequest`.
+pub mod add_login_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Way {
+        /// "jwt ISSUER CLAIM=VALUE ...". The issuers `github` and `gitlab` need not be added first.
+        #[prost(string, tag = "4")]
+        Jwt(::prost::alloc::string::String),
+        #[prost(message, tag = "5")]
+        Token(super::AccessToken),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddLoginResponse {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// For `coffer login`. It is no secret.
+    #[prost(string, tag = "2")]
+    pub line: ::prost::alloc::string::String,
+    /// What a program's JWT has to have as `aud`.
+    #[prost(string, tag = "3")]
+    pub audience: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub token: ::core::option::Option<AccessToken>,
+    /// Is told this once.
+    #[prost(string, tag = "5")]
+    pub token_secret: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Issuer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// github, gitlab, kubernetes, jwt or oidc.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// What its tokens have as `iss`.
+    #[prost(string, tag = "3")]
+    pub url: ::prost::alloc::string::String,
+    /// Certificates in PEM that it is known by, in place of the system's.
+    #[prost(string, optional, tag = "4")]
+    pub ca: ::core::option::Option<::prost::alloc::string::String>,
+    /// It may be asked at a private address.
+    #[prost(bool, tag = "5")]
+    pub is_private: bool,
+    /// These three are for the kind oidc alone. `openid` is asked for beside the scopes.
+    #[prost(string, tag = "6")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub scopes: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub groups_claim: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetIssuerRequest {
+    #[prost(message, optional, tag = "1")]
+    pub issuer: ::core::option::Option<Issuer>,
+    /// A JWKS. The issuer is never asked then.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub keys: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListIssuersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListIssuersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub issuers: ::prost::alloc::vec::Vec<ListedIssuer>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedIssuer {
+    #[prost(message, optional, tag = "1")]
+    pub issuer: ::core::option::Option<Issuer>,
+    #[prost(bool, tag = "2")]
+    pub are_keys_given: bool,
+    /// How many the manager that answers can use now.
+    #[prost(uint32, tag = "3")]
+    pub keys: u32,
+    /// Why its last fetch failed, if it did.
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveIssuerRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Also if it is in use: its logins, their sessions and the bindings of its groups go with it.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginLineRequest {
@@ -660,6 +797,98 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "LoginLine"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives an identity a login by JWT, or a token. Creates the identity if it is new.
+        pub async fn add_login(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddLoginResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Access/AddLogin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "AddLogin"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds an issuer of JWTs, or replaces the one of its name. Unless its keys are given, they are fetched first.
+        pub async fn set_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetIssuerRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Access/SetIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Access", "SetIssuer"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// All of them: there are 64 at most.
+        pub async fn list_issuers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Access/ListIssuers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Access", "ListIssuers"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn remove_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveIssuerRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Access/RemoveIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Access", "RemoveIssuer"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -750,6 +979,31 @@ pub mod access_server {
             tonic::Response<super::LoginLineResponse>,
             tonic::Status,
         >;
+        /// Gives an identity a login by JWT, or a token. Creates the identity if it is new.
+        async fn add_login(
+            &self,
+            request: tonic::Request<super::AddLoginRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddLoginResponse>,
+            tonic::Status,
+        >;
+        /// Adds an issuer of JWTs, or replaces the one of its name. Unless its keys are given, they are fetched first.
+        async fn set_issuer(
+            &self,
+            request: tonic::Request<super::SetIssuerRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
+        /// All of them: there are 64 at most.
+        async fn list_issuers(
+            &self,
+            request: tonic::Request<super::ListIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListIssuersResponse>,
+            tonic::Status,
+        >;
+        async fn remove_issuer(
+            &self,
+            request: tonic::Request<super::RemoveIssuerRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct AccessServer<T> {
@@ -1420,6 +1674,182 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LoginLineSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Access/AddLogin" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddLoginSvc<T: Access>(pub Arc<T>);
+                    impl<T: Access> tonic::server::UnaryService<super::AddLoginRequest>
+                    for AddLoginSvc<T> {
+                        type Response = super::AddLoginResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddLoginRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::add_login(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddLoginSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Access/SetIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetIssuerSvc<T: Access>(pub Arc<T>);
+                    impl<T: Access> tonic::server::UnaryService<super::SetIssuerRequest>
+                    for SetIssuerSvc<T> {
+                        type Response = super::AccessChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::set_issuer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetIssuerSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Access/ListIssuers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListIssuersSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::ListIssuersRequest>
+                    for ListIssuersSvc<T> {
+                        type Response = super::ListIssuersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListIssuersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::list_issuers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListIssuersSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Access/RemoveIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveIssuerSvc<T: Access>(pub Arc<T>);
+                    impl<
+                        T: Access,
+                    > tonic::server::UnaryService<super::RemoveIssuerRequest>
+                    for RemoveIssuerSvc<T> {
+                        type Response = super::AccessChanged;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::remove_issuer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveIssuerSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -36,7 +36,7 @@ impl Person {
         v1::LoginRequest {
             challenge: asked.challenge.clone(),
             ssh_signature: signed.stdout,
-            code: String::new(),
+            ..v1::LoginRequest::default()
         }
     }
 }
@@ -104,7 +104,7 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
     let alice = Person::new("alice").invited(&node, "--role admin --names *");
     let own = alice.wire(&node);
     let asked: v1::ChallengeResponse =
-        ask(&own, "Access/Challenge", v1::ChallengeRequest {}).unwrap();
+        ask(&own, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
     let certificate = fs::read_to_string(alice.session_folder().join("cert.pem")).unwrap();
     let ssh_signature = alice.login(&asked, &certificate).ssh_signature;
 
@@ -116,7 +116,7 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
         let login = v1::LoginRequest {
             challenge,
             ssh_signature: ssh_signature.clone(),
-            code: String::new(),
+            ..v1::LoginRequest::default()
         };
         let refused =
             answer(&thief, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap_err();

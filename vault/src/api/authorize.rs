@@ -29,8 +29,8 @@ use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::{Freshness, one_call};
 
-/// A signature by the longest RSA key, with the key.
-const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The longest JWT, and what comes with it. A signature by the longest SSH key is shorter.
+const LOGIN_BYTES_MAX: usize = pki::jwt::JWT_BYTES_MAX + (1 << 10);
 
 /// Of a refusal in the audit.
 const DETAIL_LETTERS_MAX: usize = 255;
@@ -258,7 +258,7 @@ impl Visit {
     }
 }
 
-/// The first sentence of a refusal for a right, which says the one that was missing. It quotes nothing but names that were checked.
+/// The first sentence of a refusal for a right, which says the one that was missing. It quotes names that were checked, and escaped claims.
 fn detail_of(response: &Response<Body>) -> String {
     if response.extensions().get::<DryRun>().is_some() {
         return "dry run".to_owned();

@@ -7,7 +7,9 @@ use vault_core::service::ChangeError;
 
 use super::request_error::RequestError;
 use crate::audit::code_of;
-use crate::manager::{self, AccessError, FoundError, LockingError, ValueError};
+use crate::manager::{
+    self, AccessError, FoundError, JwtLoginError, LockingError, SetIssuerError, ValueError,
+};
 use crate::node::join::JoinError;
 use crate::node::{CallError, ForceError, InitError, LeaveError, UnlockError};
 use crate::os::error_chain::chain;
@@ -197,6 +199,30 @@ impl From<CallError> for Status {
 impl From<manager::CallError> for Status {
     fn from(error: manager::CallError) -> Self {
         of_manager_call(&error)
+    }
+}
+
+impl From<JwtLoginError> for Status {
+    fn from(error: JwtLoginError) -> Self {
+        match error {
+            JwtLoginError::Call(error) => error.into(),
+            JwtLoginError::Jwt(_) | JwtLoginError::UnknownIssuer(_) => {
+                Self::permission_denied(error.to_string())
+            }
+            JwtLoginError::NoKeys(_) => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<SetIssuerError> for Status {
+    fn from(error: SetIssuerError) -> Self {
+        match error {
+            SetIssuerError::Call(error) => error.into(),
+            SetIssuerError::Fetch(_) => Self::failed_precondition(format!(
+                "{}. Check --url and --ca; if the managers cannot reach it, give its keys with --keys FILE",
+                chain(&error)
+            )),
+        }
     }
 }
 

@@ -19,3 +19,4 @@ pub(crate) mod status;
 mod subjects;
 mod swarm;
 mod tokens;
+mod trust;

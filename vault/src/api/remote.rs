@@ -204,7 +204,7 @@ impl Door {
         };
         let (proof, key) = visitor.proof(from);
         let unknown = match &visitor {
-            Visitor::Stranger(key) => Some(Visitor::why_unknown(&self.daemon, key)),
+            Visitor::Stranger(key) => Some(Visitor::why_unknown(&self.daemon, key, from.ip())),
             Visitor::Client(_) | Visitor::Session(..) => {
                 place = self.places.take(key);
                 None

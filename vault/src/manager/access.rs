@@ -109,13 +109,12 @@ impl Manager {
         context: RequestContext,
         (session, by): (KeyDigest, Fingerprint),
         code: Option<&TokenSecret>,
-    ) -> Result<(), CallError> {
+    ) -> Result<u64, CallError> {
         let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
         let (step, policy) = (Step::Login { session, by, code }, view.state.policy());
         let identity = policy.who_logs_in(by, code, self.now()).map_err(Refusal::from)?;
         self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
-        policy.after(&step, self.now()).map_err(Refusal::from)?;
-        self.act_for(context, Action::Access(step)).await.map(drop)
+        self.take_login(context, policy, step).await
     }
 
     /// Counts a call that is about to compare values with the current ones. In advance: a caller who hangs up has learnt it, too.
@@ -127,13 +126,15 @@ impl Manager {
 
     /// What a caller has left of each limit. Root has no limits.
     pub fn limits_left(&self, context: &RequestContext, rights: &Rights) -> Vec<(Limited, u64)> {
-        let left = |key| {
-            Limited::ALL.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())))
-        };
+        let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
+        let is_program = rights.session().is_some_and(|session| is_program(&session.key));
+        let all = [Limited::Reads, Limited::logins(is_program), Limited::Guesses];
+        let left =
+            |key| all.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())));
         limit_key(context, rights).into_iter().flat_map(left).collect()
     }
 
-    fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {
+    pub(super) fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {
         Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
     }
 

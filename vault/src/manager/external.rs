@@ -4,29 +4,16 @@
 
 use std::error::Error;
 use std::fmt;
-use std::future::poll_fn;
-use std::io;
-use std::pin::Pin;
-use std::sync::Arc;
 
-use hyper::Request;
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
-use hyper_util::rt::TokioIo;
 use pki::external::{self, ANSWER_BYTES_MAX, AnswerError, Wanted};
 use pki::public::PublicKey;
 use pki::url::HttpsUrl;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use vault_core::cluster::Signer;
 use vault_core::limits::EXTERNAL_CA_PATIENCE;
 
+use super::https::{self, HttpsError};
 use crate::os::clock;
-use crate::os::simulation::Wire;
 use crate::tls::{Tls, TlsError, to_authority};
 
 /// Nobody of an external CA signed. Each address that was asked, with what came of it.
@@ -40,18 +27,8 @@ enum TryError {
     Late,
     #[error("the root that it should be known by does not read")]
     Root(#[from] TlsError),
-    #[error("it cannot be reached")]
-    Reach(#[source] io::Error),
-    #[error("no TLS with it")]
-    Tls(#[source] io::Error),
-    #[error("it does not speak HTTP as it should")]
-    Http(#[from] hyper::Error),
-    #[error("the request cannot be written")]
-    Request(#[from] hyper::http::Error),
-    #[error("it answers with status {0}")]
-    Status(u16),
-    #[error("its answer has more than {ANSWER_BYTES_MAX} bytes")]
-    TooLarge,
+    #[error(transparent)]
+    Https(#[from] HttpsError),
     #[error(transparent)]
     Answer(#[from] AnswerError),
 }
@@ -110,8 +87,9 @@ async fn ask(
     for url in signer.external {
         let asking = async {
             let tls = to_authority(signer.certificate, own)?;
-            let answer = post(url, tls, body.to_owned()).await?;
-            Ok(take(&answer, clock::now().secs())?)
+            let (addrs, body) = (https::addrs_of(url).await?, Some(body.to_owned()));
+            let answer = https::ask((url, &addrs), tls, body, ANSWER_BYTES_MAX).await?;
+            Ok(take(answer.body(), clock::now().secs())?)
         };
         match timeout(EXTERNAL_CA_PATIENCE, asking).await.unwrap_or(Err(TryError::Late)) {
             Ok(certificate) => return Ok(certificate),
@@ -121,49 +99,4 @@ async fn ask(
     let error = ExternalError(failed);
     tracing::warn!("{error}");
     Err(error)
-}
-
-/// One question, on a connection of its own.
-async fn post(url: &HttpsUrl, tls: Arc<ClientConfig>, body: String) -> Result<Vec<u8>, TryError> {
-    let stream = dial(url).await.map_err(TryError::Reach)?;
-    let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
-    let shaking = TlsConnector::from(tls).connect(name.map_err(TryError::Tls)?, stream);
-    let stream = TokioIo::new(shaking.await.map_err(TryError::Tls)?);
-    let (mut sender, connection) = http1::handshake(stream).await?;
-    // Ends with the sender and the answer.
-    drop(tokio::spawn(connection));
-    let request = Request::post(url.target())
-        .header(HOST, url.authority())
-        .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
-        .header(CONTENT_TYPE, "application/json")
-        .body(body)?;
-    let answer = sender.send_request(request).await?;
-    if !answer.status().is_success() {
-        return Err(TryError::Status(answer.status().as_u16()));
-    }
-    read(answer.into_body()).await
-}
-
-/// Tries all that the name stands for.
-async fn dial(url: &HttpsUrl) -> io::Result<Wire> {
-    let mut dialled = Err(io::ErrorKind::NotFound.into());
-    for addr in lookup_host((url.host(), url.port())).await? {
-        dialled = Wire::connect(addr).await;
-        if dialled.is_ok() {
-            break;
-        }
-    }
-    dialled
-}
-
-async fn read(mut body: Incoming) -> Result<Vec<u8>, TryError> {
-    let mut answer = Vec::new();
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let Ok(data) = frame?.into_data() else { continue };
-        if answer.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err(TryError::TooLarge);
-        }
-        answer.extend_from_slice(&data);
-    }
-    Ok(answer)
 }

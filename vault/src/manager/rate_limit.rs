@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use vault_core::access::{AccessRefusal, RefusalKind};
-use vault_core::limits::{GUESSES, LOGINS, READS};
+use vault_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
 use vault_core::places::LimitKey;
 use vault_core::token_bucket::{Rate, TokenBucket};
 
-/// Buckets that are full again are forgotten past so many.
+/// Buckets that are full again are forgotten past so many, once a second: each JWT has one.
 const KEPT: usize = 1_000;
 
 /// What is counted.
@@ -17,17 +17,22 @@ const KEPT: usize = 1_000;
 pub enum Limited {
     Reads,
     Logins,
+    ProgramLogins,
     Guesses,
 }
 
 impl Limited {
-    pub const ALL: [Self; 3] = [Self::Reads, Self::Logins, Self::Guesses];
+    /// Those of a program, or those of a person.
+    pub(super) fn logins(is_program: bool) -> Self {
+        if is_program { Self::ProgramLogins } else { Self::Logins }
+    }
 
     /// How many are allowed.
     pub fn rate(self) -> Rate {
         match self {
             Self::Reads => READS,
             Self::Logins => LOGINS,
+            Self::ProgramLogins => PROGRAM_LOGINS,
             Self::Guesses => GUESSES,
         }
     }
@@ -36,7 +41,7 @@ impl Limited {
     pub fn words(self) -> &'static str {
         match self {
             Self::Reads => "reads of secrets",
-            Self::Logins => "logins",
+            Self::Logins | Self::ProgramLogins => "logins",
             Self::Guesses => "wrong guesses of a value",
         }
     }
@@ -44,7 +49,13 @@ impl Limited {
 
 /// What each caller has left, on this manager.
 #[derive(Default)]
-pub(super) struct RateLimits(Mutex<BTreeMap<(Limited, LimitKey), TokenBucket>>);
+pub(super) struct RateLimits(Mutex<Buckets>);
+
+#[derive(Default)]
+struct Buckets {
+    buckets: BTreeMap<(Limited, LimitKey), TokenBucket>,
+    swept_at_secs: u64,
+}
 
 impl RateLimits {
     /// Counts one call, or refuses it.
@@ -55,8 +66,9 @@ impl RateLimits {
         now_secs: u64,
     ) -> Result<(), AccessRefusal> {
         let (rate, word) = (what.rate(), what.words());
-        let mut buckets = self.0.lock();
-        if buckets.len() >= KEPT && !buckets.contains_key(&(what, key)) {
+        let Buckets { buckets, swept_at_secs } = &mut *self.0.lock();
+        if buckets.len() >= KEPT && *swept_at_secs != now_secs {
+            *swept_at_secs = now_secs;
             buckets.retain(|_, bucket| !bucket.is_full(now_secs));
         }
         let bucket = buckets.entry((what, key)).or_insert_with(|| TokenBucket::new(rate, now_secs));
@@ -72,14 +84,14 @@ impl RateLimits {
 
     /// Takes back the count of one call.
     pub(super) fn give_back(&self, what: Limited, key: LimitKey) {
-        if let Some(bucket) = self.0.lock().get_mut(&(what, key)) {
+        if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
             bucket.give_back();
         }
     }
 
     /// How many calls a caller may make at once.
     pub(super) fn left(&self, what: Limited, key: LimitKey, now_secs: u64) -> u64 {
-        let bucket = self.0.lock().get(&(what, key)).copied();
+        let bucket = self.0.lock().buckets.get(&(what, key)).copied();
         bucket.map_or_else(|| what.rate().burst.into(), |bucket| bucket.left(now_secs))
     }
 }
@@ -91,7 +103,8 @@ mod tests {
     #[test]
     fn whoever_reads_or_logs_in_without_end_is_slowed_and_nobody_else() {
         let limits = RateLimits::default();
-        for (what, rate) in Limited::ALL.map(|what| (what, what.rate())) {
+        let all = [Limited::Reads, Limited::Logins, Limited::ProgramLogins, Limited::Guesses];
+        for (what, rate) in all.map(|what| (what, what.rate())) {
             let taken = |uid, now_secs| {
                 (0..20_000)
                     .filter(|_| limits.take(what, LimitKey::User(uid), now_secs).is_ok())

@@ -85,7 +85,7 @@ fn status(subject: &Subject, now_ns: i64) -> String {
             "invited"
         }
         Subject { id, .. } if id.is_empty() => "",
-        Subject { logins, .. } if logins.is_empty() => "no login",
+        Subject { logins, tokens, .. } if logins.is_empty() && tokens.is_empty() => "no login",
         Subject { until: 0, .. } => "active",
         Subject { until, .. } => return format!("until {}", human::to_the_second(*until)),
     };
@@ -121,6 +121,7 @@ fn document(subject: &Subject, all: &[Subject]) -> Value {
         "Groups": subject.groups,
         "Members": members.map(|one| one.name.as_str()).collect::<Vec<_>>(),
         "Logins": subject.logins,
+        "Tokens": subject.tokens.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
         "Sessions": subject.sessions,
         "Suspended": subject.is_suspended,
         "Until": words::end_field(subject.until),

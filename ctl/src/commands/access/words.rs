@@ -20,6 +20,11 @@ pub(super) fn end_cell(until: i64) -> String {
     if until == 0 { "never".to_owned() } else { human::to_the_second(until) }
 }
 
+/// The day of a moment in UTC, unless that is 0.
+pub(super) fn day(at: i64) -> Option<String> {
+    human::to_the_second(at).split_once('T').filter(|_| at != 0).map(|(day, _)| day.to_owned())
+}
+
 /// An end in JSON: `null` for none.
 pub(super) fn end_field(until: i64) -> Value {
     (until != 0).then(|| human::rfc3339(until)).into()

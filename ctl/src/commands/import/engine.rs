@@ -14,10 +14,11 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use zeroize::Zeroizing;
 
-use super::http;
-use super::http::HttpError;
 use crate::objects::Labels;
 use vault_core::versioned::Class;
+
+use crate::http;
+use crate::http::HttpError;
 
 /// The way to it.
 pub(super) struct Engine(PathBuf);

@@ -4,8 +4,8 @@
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::http::quoted;
 use super::json;
+use crate::http::quoted;
 
 /// Where a KV engine is mounted, and how it keeps its secrets.
 #[derive(Debug, PartialEq, Eq)]

@@ -21,13 +21,14 @@ use tokio::time::sleep;
 use super::engine::Engine;
 use super::engine::EngineError;
 use super::engine::Listed;
-use super::http::quoted;
 use crate::chance;
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
 use crate::plaintext::Plaintext;
 use crate::plaintext::ReadError;
 use vault_core::versioned::Class;
+
+use crate::http::quoted;
 
 /// It may have to fetch its image first.
 const START_DEADLINE: Duration = Duration::from_mins(3);

@@ -11,9 +11,9 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::http;
-use super::http::Answer;
-use super::http::HttpError;
+use crate::http;
+use crate::http::Answer;
+use crate::http::HttpError;
 
 /// A server, and what it is asked with.
 pub(super) struct Server {

@@ -8,7 +8,6 @@ use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use zeroize::Zeroizing;
 
-use super::http::HttpError;
 use super::kv;
 use super::kv::Key;
 use super::kv::KvError;
@@ -18,7 +17,6 @@ use super::server::Address;
 use super::server::Server;
 use super::target::Found;
 use super::target::Target;
-use super::tls;
 use super::value_of;
 use crate::args::ImportVaultArgs;
 use crate::exit::Failure;
@@ -29,6 +27,9 @@ use crate::objects::Labels;
 use crate::out;
 use crate::plaintext;
 use vault_core::versioned::Class;
+
+use crate::http::HttpError;
+use crate::tls;
 
 /// Bytes of a token: those that carry all their rights in themselves have some kilobytes.
 const TOKEN_BYTES_MAX: usize = 64 << 10;

@@ -34,7 +34,7 @@ pub struct Issuer {
 }
 
 /// What `coffer login` is to a provider of OIDC: a public client, without a secret.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OidcClient {
     pub id: String,
     /// Asked for beside `openid`, with blanks between them.

@@ -6,6 +6,7 @@ use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
 use pki::jwt::Claims;
+use pki::url::percent_decoded;
 
 use super::issuer::IssuerKind;
 use super::names::{IssuerName, IssuerNameError};
@@ -66,7 +67,7 @@ impl JwtLogin {
     ) -> Result<Self, JwtLoginError> {
         let claim = |word: &str| {
             let (name, value) = word.split_once('=')?;
-            Some((unescaped(name)?, unescaped(value)?))
+            Some((percent_decoded(name)?, percent_decoded(value)?))
         };
         let claims = words.take(LOGIN_CLAIMS_MAX.saturating_add(1)).map(claim);
         Self::new(issuer, claims.collect::<Option<_>>().ok_or(JwtLoginError::Claim)?)
@@ -102,6 +103,11 @@ impl JwtLogin {
         &self.issuer
     }
 
+    /// The value that a claim must have, if it names that claim.
+    pub fn claim(&self, wanted: &str) -> Option<&str> {
+        self.claims.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    }
+
     /// Whether a token has each of these claims with its value.
     pub fn is_met_by(&self, claims: &Claims<'_>) -> bool {
         self.claims
@@ -130,9 +136,7 @@ impl JwtLogin {
     }
 
     fn rules(&self, kind: IssuerKind) -> Vec<(bool, &'static str)> {
-        let value = |wanted: &str| {
-            self.claims.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
-        };
+        let value = |name: &str| self.claim(name);
         let (has, is_true) = (|name| value(name).is_some(), |name| value(name) == Some("true"));
         let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
         match kind {
@@ -197,17 +201,6 @@ impl IssuerKind {
             Self::Jwt | Self::Oidc => &["sub"],
         }
     }
-}
-
-fn unescaped(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2).filter(|(two, _)| !two.starts_with('+'))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }
 
 fn write_escaped(out: &mut fmt::Formatter<'_>, text: &str, also: &[u8]) -> fmt::Result {

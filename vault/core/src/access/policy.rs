@@ -98,6 +98,11 @@ impl Policy {
         Some((identity, identity.session(key)?))
     }
 
+    /// Whether a key is the session of a program.
+    pub fn is_program(&self, key: &KeyDigest) -> bool {
+        self.programs.find(key).is_some()
+    }
+
     /// How many sessions an identity has now.
     pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
         let own = identity.sessions.iter().filter(|session| now < session.until).count();

@@ -17,7 +17,7 @@ use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::step::Step;
 use super::token::{Token, TokenDigest};
-use crate::attribution::{Attribution, Note};
+use crate::attribution::Attribution;
 use crate::id::ObjectId;
 use crate::limits::{
     ACCESS_TOKEN_NS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX, IDENTITY_TOKENS_MAX, ISSUERS_MAX,
@@ -41,8 +41,6 @@ pub struct JwtEntry {
     pub code: Option<CodeDigest>,
     /// For a person who is let in by a group: the identity that is created, if there is none.
     pub newcomer: Option<(SubjectName, ObjectId)>,
-    /// Its `iss`, `sub` and `jti`, for the audit.
-    pub note: Note,
 }
 
 /// What comes with a JWT.
@@ -135,7 +133,8 @@ impl Policy {
         )))
     }
 
-    pub(crate) fn is_for_people(&self, issuer: &IssuerName) -> bool {
+    /// Whether an issuer is a provider of OIDC.
+    pub fn is_for_people(&self, issuer: &IssuerName) -> bool {
         self.issuer(issuer).is_some_and(|issuer| issuer.client.is_some())
     }
 
@@ -147,11 +146,10 @@ impl Policy {
         request: &JwtRequest<'_>,
         now: Timestamp,
     ) -> Result<JwtEntry, AccessRefusal> {
-        let (session, note) = (request.session, note_of(claims));
-        let (groups, code, newcomer) = (Vec::new(), None, None);
+        let (session, groups, code, newcomer) = (request.session, Vec::new(), None, None);
         let Some(client) = &issuer.client else {
             let login = self.login_met_by(issuer, claims, request.wanted)?;
-            return Ok(JwtEntry { session, login, groups, code, newcomer, note });
+            return Ok(JwtEntry { session, login, groups, code, newcomer });
         };
         let login =
             JwtLogin::of_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
@@ -171,7 +169,7 @@ impl Policy {
         let hint = claims.text("preferred_username").unwrap_or_default();
         let newcomer = (!is_known && request.code.is_none())
             .then(|| (SubjectName::of_newcomer(&issuer.name, &hint, request.id), request.id));
-        Ok(JwtEntry { session, login, groups, code: request.code, newcomer, note })
+        Ok(JwtEntry { session, login, groups, code: request.code, newcomer })
     }
 
     fn is_bound(&self, group: &SubjectName, now: Timestamp) -> bool {
@@ -230,9 +228,8 @@ impl Policy {
         }
     }
 
-    /// Of a step that logs in: as whom, if as anybody, by which session, and what its JWT said.
+    /// Of a step that logs in: as whom, if as anybody, and by which session.
     pub(crate) fn attribute_login(&self, step: &Step, now: Timestamp) -> Option<Attribution> {
-        let mut note = Note::NONE;
         let (name, key, by) = if let Step::Login { session, by, code } = step {
             let name = self.who_logs_in(*by, *code, now).map(|one| one.name.clone());
             (name, *session, Voucher::SshKey(*by))
@@ -241,14 +238,13 @@ impl Policy {
             (name, *session, Voucher::Token(*token))
         } else if let Step::JwtLogin(entry) = step {
             let name = self.who_enters(entry, now).map(|one| one.name.clone());
-            note = entry.note.clone();
             (name, entry.session, Voucher::Jwt(entry.login.clone()))
         } else {
             return None;
         };
         let identity = name.map(|name| name.to_string()).unwrap_or_default();
         let login = Session::new(key, by, now).to_string();
-        Some(Attribution { identity, login, note, ..Attribution::default() })
+        Some(Attribution { identity, login, ..Attribution::default() })
     }
 
     pub(super) fn enter(&mut self, entry: &JwtEntry, now: Timestamp) -> Result<(), AccessRefusal> {
@@ -371,8 +367,8 @@ fn groups_of<'a>(
 }
 
 /// What the audit keeps of a JWT. `sub` is the longest, and comes last: a note is cut.
-pub fn note_of(claims: &Claims<'_>) -> Note {
-    Note::new(&told(claims, &["iss", "jti", "sub"]))
+pub fn audit_note(claims: &Claims<'_>) -> String {
+    told(claims, &["iss", "jti", "sub"])
 }
 
 /// Those of some claims that a token has.

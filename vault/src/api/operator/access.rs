@@ -6,15 +6,16 @@ use proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 use vault_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
 use vault_core::command::{Action, Actor};
-use vault_core::id::ObjectId;
 use vault_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use vault_core::name::{Folded, Named};
 use vault_core::state::State;
 use vault_core::table::Table;
 use vault_core::token_bucket::Rate;
 
-use super::login;
-use super::subjects::{self, binding_from, binding_to, end_from, end_to, name_from, need_from};
+use super::subjects::{
+    self, binding_from, binding_to, change_of, end_from, end_to, name_from, need_from,
+};
+use super::{login, trust};
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::manager::RequestContext;
@@ -42,7 +43,14 @@ impl Access for Daemon {
         request: Request<v1::ChallengeRequest>,
     ) -> Result<Response<v1::ChallengeResponse>, Status> {
         let key = login::key_of(&request_context(&request, &[])?)?;
+        let provider = match &request.get_ref().provider {
+            Some(name) => {
+                Some(trust::provider(self.manager()?.read().await?.state.policy(), name)?)
+            }
+            None => None,
+        };
         Ok(Response::new(v1::ChallengeResponse {
+            provider,
             cluster_id: self.manager()?.membership().cluster.to_string(),
             challenge: login::challenge(&key, clock::now().secs()),
         }))
@@ -53,7 +61,7 @@ impl Access for Daemon {
         request: Request<v1::LoginRequest>,
     ) -> Result<Response<v1::LoginResponse>, Status> {
         let (context, manager) = (request_context(&request, &[])?, self.manager()?);
-        login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
+        Box::pin(login::log_in(&manager, context, request.into_inner())).await.map(Response::new)
     }
 
     async fn logout(&self, request: Request<v1::LogoutRequest>) -> Changed {
@@ -218,8 +226,15 @@ impl Access for Daemon {
     async fn update_identity(&self, request: Request<v1::UpdateIdentityRequest>) -> Changed {
         let context = request_context(&request, &[])?;
         let (_, view, _) = self.view_for(&request).await?;
-        let v1::UpdateIdentityRequest { name, suspended, until, add_user, remove_login } =
-            request.into_inner();
+        let v1::UpdateIdentityRequest {
+            name,
+            suspended,
+            until,
+            add_user,
+            remove_login,
+            remove_token,
+        } = request.into_inner();
+        let unchanged = change_of(&name)?;
         let said = |text: String| Some(text).filter(|text| !text.is_empty());
         let change = IdentityChange {
             is_suspended: suspended,
@@ -230,7 +245,9 @@ impl Access for Daemon {
             remove_login: said(remove_login)
                 .map(|one| subjects::login_from(&view.state, &one))
                 .transpose()?,
-            ..change_of(&name)?
+            remove_token: said(remove_token)
+                .map(|id| subjects::token_from(&view.state, &unchanged.name, &id)),
+            ..unchanged
         };
         self.change_access(context, Step::Identity(Box::new(change))).await
     }
@@ -247,6 +264,39 @@ impl Access for Daemon {
         self.change_access(context, Step::Remove(name_from(&request.into_inner().name)?)).await
     }
 
+    async fn add_login(
+        &self,
+        request: Request<v1::AddLoginRequest>,
+    ) -> Result<Response<v1::AddLoginResponse>, Status> {
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        Box::pin(trust::add_login(&manager, context, request.into_inner())).await.map(Response::new)
+    }
+
+    async fn set_issuer(&self, request: Request<v1::SetIssuerRequest>) -> Changed {
+        let (context, manager) = (request_context(&request, &[])?, self.manager()?);
+        let issuer = trust::issuer_from(request.into_inner())?;
+        let index = Box::pin(manager.set_issuer(context, issuer)).await?;
+        Ok(Response::new(v1::AccessChanged { index }))
+    }
+
+    async fn list_issuers(
+        &self,
+        request: Request<v1::ListIssuersRequest>,
+    ) -> Result<Response<v1::ListIssuersResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        rights.require(&Need::of_all(Verb::See, Kind::Access)).or_status()?;
+        Ok(Response::new(v1::ListIssuersResponse {
+            issuers: trust::listed(&manager, view.state.policy()),
+        }))
+    }
+
+    async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> Changed {
+        let context = request_context(&request, &[])?;
+        let v1::RemoveIssuerRequest { name, force } = request.into_inner();
+        let name = trust::issuer_name_from(&name)?;
+        self.change_access(context, Step::RemoveIssuer { name, force }).await
+    }
+
     async fn login_line(
         &self,
         request: Request<v1::LoginLineRequest>,
@@ -260,10 +310,6 @@ impl Access for Daemon {
         }
         Ok(Response::new(v1::LoginLineResponse { line: login::line(&manager, addr, None).await? }))
     }
-}
-
-fn change_of(name: &str) -> Result<IdentityChange, Status> {
-    Ok(IdentityChange::of(name_from(name)?, ObjectId::from_entropy(entropy::random())))
 }
 
 /// What it takes to ask who else has a right.

@@ -1,8 +1,9 @@
-//! Logging in by an SSH key, and the line that tells a laptop where, and whom to believe.
+//! Logging in by an SSH key, a JWT or a token, and the line that tells a laptop where, and whom to believe.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
+use pki::access_token::AccessToken;
 use pki::login::{self, LoginLine, SSH_NAMESPACE};
 use pki::public::KeyDigest;
 use pki::ssh;
@@ -10,14 +11,19 @@ use pki::token::{RootDigest, TokenSecret};
 use proto::v1;
 use ring::hmac;
 use tonic::Status;
+use vault_core::access::JwtRequest;
+use vault_core::id::ObjectId;
 use vault_core::limits::CHALLENGE_SECS;
 use vault_core::state::State;
 use zeroize::Zeroizing;
 
+use super::subjects::{invalid, name_from};
+use super::trust::issuer_name_from;
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
 use crate::manager::{Manager, RequestContext};
 use crate::os::{clock, entropy};
+use crate::raft::Freshness;
 
 /// Of this process alone, so that it need not remember its challenges.
 static CHALLENGE_KEY: LazyLock<hmac::Key> =
@@ -49,19 +55,9 @@ pub(super) async fn log_in(
     context: RequestContext,
     request: v1::LoginRequest,
 ) -> Result<v1::LoginResponse, Status> {
-    let (key, code) = (key_of(&context)?, Zeroizing::new(request.code));
-    let code = (!code.is_empty()).then(|| login::parse_code(&code).ok_or(login::LoginLineError));
-    let code = code.transpose().map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if !is_fresh(&request.challenge, &key, clock::now().secs()) {
-        return Err(Status::permission_denied(
-            "the login took more than two minutes, or the manager was restarted: try again",
-        ));
-    }
-    let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
-    let by = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
-    let by = by.map_err(|error| Status::permission_denied(error.to_string()))?;
-    manager.log_in(context, (key, by), code.as_ref()).await?;
-    let view = manager.read().await?;
+    let key = key_of(&context)?;
+    let index = make_session(manager, context, key, request).await?;
+    let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
     let port = manager.meters().clients.port();
@@ -74,6 +70,43 @@ pub(super) async fn log_in(
         other_addrs: port
             .map_or_else(Vec::new, |port| others(&view.state, manager, port.addr.port())),
     })
+}
+
+/// Returns the index of the login's entry.
+async fn make_session(
+    manager: &Manager,
+    context: RequestContext,
+    key: KeyDigest,
+    request: v1::LoginRequest,
+) -> Result<u64, Status> {
+    let [code, jwt, token] = [request.code, request.jwt, request.token].map(Zeroizing::new);
+    let code = (!code.is_empty()).then(|| login::parse_code(&code).ok_or(login::LoginLineError));
+    let code = code.transpose().map_err(invalid)?;
+    if !token.is_empty() {
+        let token = AccessToken::parse(&token).map_err(invalid)?;
+        let from = context.actor.as_ref().and_then(|actor| actor.address);
+        let from = from.ok_or_else(|| Status::internal("the caller's address is not known"))?;
+        return Ok(manager.log_in_by_token(context, (key, from), &token).await?);
+    }
+    if !jwt.is_empty() {
+        let wanted = request.identity.as_deref().map(name_from).transpose()?;
+        let provider = request.provider.as_deref().map(issuer_name_from).transpose()?;
+        let (code, id) = (
+            code.map(|code| manager.code_digest(&code)),
+            ObjectId::from_entropy(entropy::random()),
+        );
+        let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
+        return Ok(manager.log_in_by_jwt(context, (&jwt, provider.as_ref()), &request).await?);
+    }
+    if !is_fresh(&request.challenge, &key, clock::now().secs()) {
+        return Err(Status::permission_denied(
+            "the login took more than two minutes, or the manager was restarted: try again",
+        ));
+    }
+    let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
+    let by = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
+    let by = by.map_err(|error| Status::permission_denied(error.to_string()))?;
+    Ok(manager.log_in(context, (key, by), code.as_ref()).await?)
 }
 
 fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {

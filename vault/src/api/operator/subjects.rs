@@ -6,15 +6,18 @@ use pki::ssh::Fingerprint;
 use proto::v1;
 use tonic::Status;
 use vault_core::access::{
-    Binding, FOREVER, JwtLogin, Kind, Login, Names, Need, Rights, Role, SubjectName, Verb,
+    Binding, FOREVER, IdentityChange, JwtLogin, Kind, Login, Names, Need, Rights, Role,
+    SubjectName, TokenDigest, Verb,
 };
-use vault_core::id::NodeId;
+use vault_core::id::{NodeId, ObjectId};
 use vault_core::limits::GROUP_CHANGE_MAX;
 use vault_core::state::State;
 use vault_core::time::Timestamp;
 
+use super::trust::token_to;
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
+use crate::os::entropy;
 
 pub(super) fn invalid(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
@@ -22,6 +25,18 @@ pub(super) fn invalid(error: impl Display) -> Status {
 
 pub(super) fn name_from(text: &str) -> Result<SubjectName, Status> {
     SubjectName::parse(text).map_err(invalid)
+}
+
+pub(super) fn change_of(name: &str) -> Result<IdentityChange, Status> {
+    Ok(IdentityChange::of(name_from(name)?, ObjectId::from_entropy(entropy::random())))
+}
+
+/// A token of an identity, by its ID.
+pub(super) fn token_from(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
+    let tokens = state.policy().identity(name.as_str()).into_iter().flat_map(|one| &one.tokens);
+    // That there is none is said once the caller's right has been judged.
+    let found = tokens.map(|token| token.digest).find(|digest| digest.to_string() == id);
+    found.unwrap_or(TokenDigest([0; 32]))
 }
 
 pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status> {
@@ -135,6 +150,7 @@ pub(super) fn subject_to(
         id: identity.id.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(|login| login_to(state, login)).collect(),
+        tokens: identity.tokens.iter().map(token_to).collect(),
         sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
         is_suspended: identity.is_suspended,
         until: end_to(identity.until),

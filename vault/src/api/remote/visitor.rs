@@ -1,6 +1,6 @@
 //! Who is at the other end of a connection to `--api-addr`, and how long they may stay. What they may do is judged with each call.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Visitor {
         present: watch::Receiver<Option<Arc<Present>>>,
     ) -> Option<Self> {
         let key = ClientCertificate::read(shown.first()?)?.key;
-        if let Some(session) = Self::session(daemon, key) {
+        if let Some(session) = Self::session(daemon, key, from.ip()) {
             return Some(session);
         }
         let mut client = Client::of(shown, present, Arc::clone(daemon.meters())).ok()?;
@@ -61,12 +61,12 @@ impl Visitor {
         if let Ok(manager) = daemon.manager() {
             timeout(NEWS_PATIENCE, manager.consensus().read()).await.ok();
         }
-        Some(Self::session(daemon, key).unwrap_or(Self::Stranger(key)))
+        Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))
     }
 
-    fn session(daemon: &Daemon, key: KeyDigest) -> Option<Self> {
+    fn session(daemon: &Daemon, key: KeyDigest, from: IpAddr) -> Option<Self> {
         let rights = rights_of(daemon, &key);
-        let identity = rights.identity().filter(|_| rights.require_login().is_ok())?;
+        let identity = rights.identity().filter(|_| rights.require_login_from(from).is_ok())?;
         Some(Self::Session(key, LimitKey::Identity(identity.id)))
     }
 
@@ -83,9 +83,9 @@ impl Visitor {
     }
 
     /// Why a key is no session.
-    pub(super) fn why_unknown(daemon: &Daemon, key: &KeyDigest) -> String {
+    pub(super) fn why_unknown(daemon: &Daemon, key: &KeyDigest, from: IpAddr) -> String {
         rights_of(daemon, key)
-            .require_login()
+            .require_login_from(from)
             .err()
             .map_or_else(String::new, |refused| refused.text)
     }
@@ -100,7 +100,7 @@ impl Visitor {
                 tracing::info!(name, serial, reason, "a connection of Docker's API was closed");
             }
             Self::Session(key, _) => {
-                while Self::session(daemon, *key).is_some() {
+                while rights_of(daemon, key).require_login().is_ok() {
                     sleep(LOOK_EVERY).await;
                 }
                 sleep(LAST_WORDS).await;

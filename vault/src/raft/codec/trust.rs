@@ -10,7 +10,6 @@ use vault_core::access::{
     CodeDigest, Issuer, IssuerKind, IssuerName, JwtEntry, JwtLogin, Network, OidcClient, Policy,
     Token, TokenDigest,
 };
-use vault_core::attribution::Note;
 use vault_core::id::ObjectId;
 use vault_core::time::Timestamp;
 
@@ -84,7 +83,6 @@ pub(super) fn entry_to(entry: &JwtEntry) -> stored::JwtLogIn {
         code: entry.code.map(|code| code.0.to_vec()),
         new_name,
         new_id,
-        note: entry.note.as_str().to_owned(),
     }
 }
 
@@ -99,7 +97,6 @@ pub(super) fn entry_from(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError
         groups: subjects_from(&entry.groups)?,
         code: entry.code.map(|code| digest(&code).map(CodeDigest)).transpose()?,
         newcomer,
-        note: Note::new(&entry.note),
     })
 }
 

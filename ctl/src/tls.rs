@@ -1,10 +1,13 @@
 //! TLS to a server that is no part of the cluster: version 1.3, known by the system's certificates, or by those of a file.
 
+use std::env;
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use pki::pem::SYSTEM_BUNDLES;
 use rustls::ClientConfig;
 use rustls::RootCertStore;
 use rustls::crypto::ring;
@@ -15,34 +18,35 @@ use tokio_rustls::TlsConnector;
 
 use crate::human::os_error;
 
-/// Where systems keep the certificates that they trust, each in one file: Debian and Alpine, Fedora, SUSE.
-const SYSTEM: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-];
-
 /// Why no server would be known.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum TlsError {
+pub(crate) enum TlsError {
     #[error("cannot read {file}: {reason}")]
     Read { file: String, reason: String },
     #[error("there is no certificate in {0}: expected PEM")]
     Empty(String),
-    #[error("this system has no list of trusted certificates: give the server's CA with --ca")]
+    #[error(
+        "this system has no list of trusted certificates: install ca-certificates, or name a file in SSL_CERT_FILE"
+    )]
     NoSystem,
     #[error("cannot speak TLS: {0}")]
     Rustls(String),
 }
 
 /// What connects, and believes whoever one of these certificates vouches for.
-pub(super) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
-    let system = || SYSTEM.iter().map(Path::new).find(|path| path.exists());
-    let path = ca.or_else(system).ok_or(TlsError::NoSystem)?;
-    let file = || path.display().to_string();
-    let unreadable = |error: io::Error| TlsError::Read { file: file(), reason: os_error(&error) };
-    let roots =
-        roots(&fs::read(path).map_err(unreadable)?).ok_or_else(|| TlsError::Empty(file()))?;
+pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
+    let named = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
+    let system = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
+    let path = named.or_else(system).ok_or(TlsError::NoSystem)?;
+    let file = path.display().to_string();
+    let unreadable =
+        |error: io::Error| TlsError::Read { file: file.clone(), reason: os_error(&error) };
+    believing(&fs::read(&path).map_err(unreadable)?, &file)
+}
+
+/// The same with certificates in PEM. `source` says where they are from.
+pub(crate) fn believing(pem: &[u8], source: &str) -> Result<TlsConnector, TlsError> {
+    let roots = roots(pem).ok_or_else(|| TlsError::Empty(source.to_owned()))?;
     let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| TlsError::Rustls(error.to_string()))?

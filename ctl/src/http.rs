@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 use crate::human::os_error;
 
 /// What the program says that it is.
-pub(super) const AGENT: &str = concat!("coffer/", env!("CARGO_PKG_VERSION"));
+pub(crate) const AGENT: &str = concat!("coffer/", env!("CARGO_PKG_VERSION"));
 
 /// A list or a secret comes at once, from wherever it is.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
@@ -31,14 +31,14 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// What was answered.
-pub(super) struct Answer {
-    pub(super) status: StatusCode,
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
     body: Zeroizing<Vec<u8>>,
 }
 
 /// Why there is no answer.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum HttpError {
+pub(crate) enum HttpError {
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
     #[error("no proper answer: {0}")]
@@ -51,13 +51,13 @@ pub(super) enum HttpError {
 
 impl Answer {
     /// The answer as text; what is none reads as nothing.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap_or_default()
     }
 }
 
 impl HttpError {
-    pub(super) fn unreachable(error: &io::Error) -> Self {
+    pub(crate) fn unreachable(error: &io::Error) -> Self {
         Self::Unreachable(os_error(error))
     }
 
@@ -67,7 +67,7 @@ impl HttpError {
 }
 
 /// Connects, then asks one question.
-pub(super) async fn ask<S>(
+pub(crate) async fn ask<S>(
     connecting: impl Future<Output = io::Result<S>>,
     request: Request<String>,
 ) -> Result<Answer, HttpError>
@@ -113,7 +113,7 @@ async fn read(mut body: Incoming) -> Result<Zeroizing<Vec<u8>>, HttpError> {
 }
 
 /// A text as it stands in a path or a query. Slashes stay.
-pub(super) fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
     text.bytes().fold(String::with_capacity(text.len()), |mut quoted, byte| {
         if is_plain(byte) {

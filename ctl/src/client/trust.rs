@@ -1,0 +1,36 @@
+//! Issuers, and new logins of programs.
+
+use proto::v1;
+
+use super::CallError;
+use super::Client;
+pub(crate) use proto::v1::AccessToken;
+pub(crate) use proto::v1::AddLoginRequest as NewLogin;
+pub(crate) use proto::v1::AddLoginResponse as AddedLogin;
+pub(crate) use proto::v1::Issuer;
+pub(crate) use proto::v1::ListedIssuer;
+pub(crate) use proto::v1::add_login_request::Way as NewWay;
+
+impl Client {
+    pub(crate) async fn add_login(&self, login: NewLogin) -> Result<AddedLogin, CallError> {
+        self.ask(self.access().add_login(login)).await
+    }
+
+    pub(crate) async fn set_issuer(
+        &self,
+        issuer: Issuer,
+        keys: Option<Vec<u8>>,
+    ) -> Result<(), CallError> {
+        let request = v1::SetIssuerRequest { issuer: Some(issuer), keys };
+        self.ask(self.access().set_issuer(request)).await.map(drop)
+    }
+
+    pub(crate) async fn issuers(&self) -> Result<Vec<ListedIssuer>, CallError> {
+        Ok(self.ask(self.access().list_issuers(v1::ListIssuersRequest {})).await?.issuers)
+    }
+
+    pub(crate) async fn remove_issuer(&self, name: &str, force: bool) -> Result<(), CallError> {
+        let request = v1::RemoveIssuerRequest { name: name.to_owned(), force };
+        self.ask(self.access().remove_issuer(request)).await.map(drop)
+    }
+}

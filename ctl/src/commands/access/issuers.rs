@@ -1,0 +1,120 @@
+//! `coffer access issuer`: whose JWTs the cluster believes.
+
+use std::path::Path;
+
+use pki::jwt::KeySet;
+use vault_core::access::IssuerKind;
+use vault_core::limits::ISSUER_ANSWER_BYTES_MAX;
+
+use crate::args::AddIssuerArgs;
+use crate::args::IssuerCommand;
+use crate::client::Client;
+use crate::client::Issuer;
+use crate::client::ListedIssuer;
+use crate::commands::each;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human::os_error;
+use crate::listing::Column;
+use crate::listing::Format;
+use crate::listing::Listing;
+use crate::listing::Row;
+use crate::listing::hidden;
+use crate::listing::shown;
+use crate::objects::Labels;
+use crate::out;
+use crate::plaintext;
+
+const COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Kind", "KIND"),
+    shown("URL", "URL"),
+    shown("Keys", "KEYS"),
+    hidden("Private", "PRIVATE"),
+    hidden("CA", "CA"),
+    hidden("ClientID", "CLIENT ID"),
+    hidden("Scopes", "SCOPES"),
+    hidden("GroupsClaim", "GROUPS CLAIM"),
+];
+
+/// Runs one of the verbs.
+pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failure> {
+    match command {
+        IssuerCommand::Add(args) => add(host, *args).await,
+        IssuerCommand::Ls(args) => {
+            let format = Format::parse(args.format.as_deref(), args.quiet)?;
+            let rows = Client::connect(host).await?.issuers().await?.into_iter().map(row).collect();
+            Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+        }
+        IssuerCommand::Rm { force, names } => {
+            let client = Client::connect(host).await?;
+            each::print_done(&names, async |name| client.remove_issuer(name, force).await).await
+        }
+    }
+}
+
+async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
+    let AddIssuerArgs { kind, url, keys, ca, private, client_id, scope, groups_claim, name } = args;
+    // Both files are parsed here, too, so that one with a private key is not sent.
+    let keys =
+        keys.map(|file| Ok::<_, Failure>(KeySet::parse(read(&file)?.as_bytes())?)).transpose()?;
+    let issuer = Issuer {
+        name: name.to_string(),
+        kind: kind.to_string(),
+        url: url
+            .as_ref()
+            .map(|url| url.as_str())
+            .or_else(|| kind.public_url())
+            .unwrap_or_default()
+            .to_owned(),
+        ca: ca.as_deref().map(read_ca).transpose()?,
+        is_private: private,
+        client_id: client_id.unwrap_or_default(),
+        scopes: scope.join(" "),
+        groups_claim,
+    };
+    Client::connect(host).await?.set_issuer(issuer, keys.map(|keys| keys.to_json().into())).await?;
+    Ok(out::line(if kind == IssuerKind::Oidc {
+        format!(
+            "Added {name}. To let one of its groups in: coffer access grant {name}:GROUP ROLE NAMES\n\
+             People then run 'coffer login LINE --oidc', with the line of 'coffer access login-line'."
+        )
+    } else {
+        format!("Added {name}. To let a program in: coffer access trust NAME {name} CLAIM=VALUE...")
+    })?)
+}
+
+fn read_ca(file: &Path) -> Result<String, Failure> {
+    let pem = read(file)?;
+    let wrong = |error| {
+        Failure::new(format_args!(
+            "expected certificates in PEM and nothing else in {}: {error}",
+            file.display()
+        ))
+    };
+    pki::pem::pem_to_der(&pem).map_err(wrong)?;
+    Ok(pem)
+}
+
+fn read(file: &Path) -> Result<String, Failure> {
+    let failed =
+        |error| Failure::new(format_args!("cannot read {}: {}", file.display(), os_error(&error)));
+    let bytes = plaintext::read_file(file, ISSUER_ANSWER_BYTES_MAX).map_err(failed)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn row(listed: ListedIssuer) -> Row {
+    let keys = match (listed.keys, listed.error.as_str()) {
+        (count, _) if listed.are_keys_given => format!("{count} given"),
+        (0, "") => "not fetched yet".to_owned(),
+        (count, "") => format!("{count} fetched"),
+        (0, error) => format!("none: {error}"),
+        (count, error) => format!("{count} kept: {error}"),
+    };
+    let Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim } =
+        listed.issuer.unwrap_or_default();
+    let ca = if ca.is_some() { "own" } else { "system" }.to_owned();
+    let cells =
+        vec![name, kind, url, keys, is_private.to_string(), ca, client_id, scopes, groups_claim];
+    Row { cells, labels: Labels::new(), mark: "" }
+}

@@ -1,0 +1,220 @@
+//! `coffer access trust` and `token`: how pipelines and other programs are let in.
+
+use std::io;
+use std::io::IsTerminal as _;
+
+use vault_core::access::IssuerKind;
+use vault_core::access::JwtLogin;
+use vault_core::access::Names;
+use zeroize::Zeroizing;
+
+use super::confirm_all_names;
+use super::fitting;
+use super::issuers;
+use super::words;
+use crate::args::AccessTokenCommand;
+use crate::args::CreateAccessTokenArgs;
+use crate::args::ListArgs;
+use crate::args::ProgramArgs;
+use crate::args::TrustArgs;
+use crate::args::TrustCommand;
+use crate::client;
+use crate::client::AccessToken;
+use crate::client::AddedLogin;
+use crate::client::Client;
+use crate::client::IdentityChange;
+use crate::client::NewLogin;
+use crate::client::NewWay;
+use crate::clock;
+use crate::commands::login::JWT_VARIABLE;
+use crate::commands::login::POD_FOLDER;
+use crate::exit;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::listing::Column;
+use crate::listing::Format;
+use crate::listing::Listing;
+use crate::listing::Row;
+use crate::listing::shown;
+use crate::objects::Labels;
+use crate::out;
+
+const TOKEN_COLUMNS: &[Column] = &[
+    shown("ID", "ID"),
+    shown("Identity", "IDENTITY"),
+    shown("Expires", "EXPIRES"),
+    shown("LastUsed", "LAST USED"),
+    shown("From", "FROM"),
+];
+
+/// Why a token is not removed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum RemoveError {
+    #[error("token {0} not found: 'coffer access token ls' lists them")]
+    NotFound(String),
+    #[error("expected a token's ID, and not the token itself: 'coffer access token ls' lists them")]
+    NoId,
+}
+
+/// Runs one of the verbs.
+pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failure> {
+    match command {
+        TrustCommand::Trust(args) => trust(host, args).await,
+        TrustCommand::Token(AccessTokenCommand::Create(args)) => create_token(host, args).await,
+        TrustCommand::Token(AccessTokenCommand::Ls(args)) => list_tokens(host, &args).await,
+        TrustCommand::Token(AccessTokenCommand::Rm { ids }) => remove_tokens(host, &ids).await,
+        TrustCommand::Issuer(command) => issuers::run(host, command).await,
+    }
+}
+
+/// Gives the answer, and a sentence about the program's rights.
+async fn add(
+    host: &Host,
+    args: &ProgramArgs,
+    until: i64,
+    way: NewWay,
+) -> Result<(AddedLogin, String), Failure> {
+    let ProgramArgs { role, names, addr, yes, name } = args;
+    let binding =
+        role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
+    let asks = names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
+    if let Some(binding) = binding.as_ref().filter(|_| asks) {
+        confirm_all_names(host, binding)?;
+    }
+    let (client, addr) = (Client::connect(host).await?, addr.clone().unwrap_or_default());
+    let login = NewLogin { name: name.to_string(), binding: binding.clone(), addr, way: Some(way) };
+    let added = client.add_login(login).await?;
+    let Some(binding) = binding else {
+        return Ok((
+            added,
+            format!("To give {name} rights: coffer access grant {name} ROLE NAMES"),
+        ));
+    };
+    // A token is shown once: nothing may fail before that.
+    let reach = client.grant(&binding, true).await.as_ref().map(fitting).unwrap_or_default();
+    Ok((added, format!("{name} is {}. {reach}", words::role_over_names(&binding))))
+}
+
+async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
+    let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
+    let until = args.end.seen_from(clock::now_ns()).unwrap_or(0);
+    let (added, rights) = add(host, &args.program, until, NewWay::Jwt(login.to_string())).await?;
+    let ProgramArgs { name, names, .. } = &args.program;
+    let secret =
+        names.as_ref().map(Names::as_str).filter(|one| !one.ends_with('*')).unwrap_or("NAME");
+    let all = Client::connect(host).await?.issuers().await?.into_iter();
+    let mut all = all.filter_map(|listed| Some((listed.issuer?, listed.are_keys_given)));
+    let (issuer, are_keys_given) =
+        all.find(|(one, _)| one.name == login.issuer().as_str()).unwrap_or_default();
+    // Another admin may have added an issuer under a well-known name.
+    let trusted = match issuer.ca {
+        _ if are_keys_given => ", with keys that an admin gave",
+        Some(_) => ", with a CA that an admin gave",
+        None => "",
+    };
+    let job = job(&added, (&issuer.kind, &login), name.as_str(), secret);
+    Ok(out::line(format_args!(
+        "{name} logs in by: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
+        issuer.url
+    ))?)
+}
+
+/// What to put into the job, as its service wants it.
+fn job(added: &AddedLogin, (kind, by): (&str, &JwtLogin), name: &str, secret: &str) -> String {
+    let AddedLogin { line, audience, .. } = added;
+    let login = format!("coffer login {line} --as {name}");
+    let read = format!("coffer exec --secret VALUE={secret} -- ./your-command");
+    let environment = by.claim("environment").map(|name| format!("environment: {name}\n    "));
+    let environment = environment.unwrap_or_default();
+    match IssuerKind::parse(kind) {
+        Ok(IssuerKind::GitHub) => format!(
+            "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
+             {environment}permissions:\n      id-token: write\n      contents: read\n    \
+             steps:\n      - run: {login}\n      - run: {read}"
+        ),
+        Ok(IssuerKind::GitLab) => format!(
+            "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
+             {environment}id_tokens:\n      {JWT_VARIABLE}:\n        aud: {audience}\n    \
+             script:\n      - {login}\n      - {read}"
+        ),
+        Ok(IssuerKind::Kubernetes) => format!(
+            "Give the pod this volume, and mount it at {POD_FOLDER}:\n\n    \
+             - name: coffer\n      projected:\n        sources:\n          - serviceAccountToken:\n              \
+             path: jwt\n              audience: {audience}\n              expirationSeconds: 600\n\n\
+             Then run this in the pod:\n\n    {login}\n    {read}"
+        ),
+        Ok(IssuerKind::Oidc) => format!("{name} can log in now:\n\n    coffer login {line} --oidc"),
+        Ok(IssuerKind::Jwt) | Err(_) => format!(
+            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {read}"
+        ),
+    }
+}
+
+async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
+    // 'never' is refused with the same words as any end that is too late.
+    let until =
+        args.end.seen_from(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
+    let from = args.from.iter().map(ToString::to_string).collect();
+    let way = NewWay::Token(AccessToken { until, from, ..AccessToken::default() });
+    let (added, rights) = add(host, &args.program, 0, way).await?;
+    let (secret, token) = (Zeroizing::new(added.token_secret), added.token.unwrap_or_default());
+    if args.quiet {
+        return Ok(out::line(secret.as_str())?);
+    }
+    Ok(out::line(format_args!(
+        "This token is shown only once. Put it into a file that only the program can read:\n\n    {}\n\n\
+         The program logs in with:\n\n    coffer login {} --token-file FILE\n\n\
+         It expires at {}. To end it earlier: coffer access token rm {}\n{rights}",
+        secret.as_str(),
+        added.line,
+        human::to_the_second(token.until),
+        token.id
+    ))?)
+}
+
+/// Each with its identity.
+async fn tokens(client: &Client) -> Result<Vec<(String, AccessToken)>, Failure> {
+    let subjects = client.subjects().await?.into_iter();
+    Ok(subjects.flat_map(|one| std::iter::repeat(one.name).zip(one.tokens)).collect())
+}
+
+async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let row = |(identity, token): (String, AccessToken)| {
+        let gone = if token.until <= clock::now_ns() { " (expired)" } else { "" };
+        let expires = format!("{}{gone}", human::to_the_second(token.until));
+        let from =
+            if token.from.is_empty() { "anywhere".to_owned() } else { token.from.join(", ") };
+        let used = words::day(token.used_at).unwrap_or_else(|| "never".to_owned());
+        Row {
+            cells: vec![token.id, identity, expires, used, from],
+            labels: Labels::new(),
+            mark: "",
+        }
+    };
+    let rows = tokens(&Client::connect(host).await?).await?.into_iter().map(row).collect();
+    Ok(out::text(Listing { columns: TOKEN_COLUMNS, rows }.render(&format)?)?)
+}
+
+async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let (all, mut missing) = (tokens(&client).await?, Vec::new());
+    for id in ids {
+        let Some((name, _)) = all.iter().find(|(_, token)| token.id == *id) else {
+            let is_secret = id.starts_with("coffer_");
+            missing.push(if is_secret {
+                RemoveError::NoId
+            } else {
+                RemoveError::NotFound(id.clone())
+            });
+            continue;
+        };
+        let (name, remove_token) = (name.clone(), id.clone());
+        client
+            .update_identity(IdentityChange { name, remove_token, ..IdentityChange::default() })
+            .await?;
+        out::progress(id)?;
+    }
+    exit::all(missing)
+}

@@ -1,0 +1,211 @@
+//! A person's login at a provider of OIDC: the code flow with PKCE (RFC 7636), and a redirect to this program (RFC 8252). Logins
+//! that end at a server have been tricked into giving the token to whoever sent the link; this one ends where it began.
+
+use std::env;
+use std::io;
+use std::net::Ipv4Addr;
+use std::process::Command;
+use std::process::Stdio;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream;
+use hyper::Request;
+use hyper::header::CONTENT_TYPE;
+use pki::jwt;
+use pki::pem::encode_url;
+use pki::public::KeyDigest;
+use pki::url::HttpsUrl;
+use ring::digest::SHA256;
+use ring::digest::digest;
+use serde_json::Value;
+use tokio::io::AsyncBufReadExt as _;
+use tokio::io::AsyncReadExt as _;
+use tokio::io::AsyncWriteExt as _;
+use tokio::io::BufReader;
+use tokio::net::TcpListener;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use zeroize::Zeroizing;
+
+use super::web;
+use super::web::WebError;
+use crate::chance;
+use crate::client::Issuer;
+use crate::exit::Failure;
+use crate::human::os_error;
+use crate::out;
+use crate::tls;
+
+/// Time to find a password and a second factor.
+const BROWSER_PATIENCE: Duration = Duration::from_mins(5);
+/// Browsers open connections in advance, and say nothing on them.
+const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECTIONS_MAX: usize = 16;
+/// A browser also sends the cookies of all else that runs on this machine.
+const REQUEST_BYTES_MAX: u64 = 64 << 10;
+
+/// Why the browser brought no code.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum BrowserError {
+    #[error("cannot listen for the browser at 127.0.0.1: {0}")]
+    Listen(String),
+    #[error("the browser did not come back within 5 minutes: run the command again")]
+    Late,
+    #[error("the provider refused the login: {0}")]
+    Refused(String),
+    #[error("the browser came back from another provider than it was sent to")]
+    OtherIssuer,
+}
+
+/// What a provider says of itself.
+struct Endpoints {
+    authorization: HttpsUrl,
+    token: HttpsUrl,
+    /// Its redirects say whom they are from (RFC 9207).
+    names_itself: bool,
+}
+
+/// Has the person log in with a browser, and gives the ID token for this session's key.
+pub(super) async fn id_token(
+    provider: &Issuer,
+    session: &KeyDigest,
+    port: u16,
+) -> Result<String, Failure> {
+    let tls = match &provider.ca {
+        Some(ca) => tls::believing(ca.as_bytes(), "the provider's CA")?,
+        None => tls::connector(None)?,
+    };
+    let endpoints = discover(&provider.url, &tls).await?;
+    let failed = |error: io::Error| BrowserError::Listen(os_error(&error));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
+    let redirect = format!("http://{}/callback", listener.local_addr().map_err(failed)?);
+    let (state, verifier) = (chance::hex::<16>(), Zeroizing::new(chance::hex::<32>()));
+    let client = web::form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
+    let asked = web::form(&[
+        ("response_type", "code"),
+        ("scope", format!("openid {}", provider.scopes).trim_end()),
+        ("state", &state),
+        ("nonce", &jwt::nonce(session)),
+        ("code_challenge", &encode_url(digest(&SHA256, verifier.as_bytes()).as_ref())),
+        ("code_challenge_method", "S256"),
+    ]);
+    open(&web::with_query(endpoints.authorization.as_str(), &format!("{client}&{asked}")));
+    let query = timeout(BROWSER_PATIENCE, redirected(&listener, &state)).await;
+    let query = query.map_err(|_| BrowserError::Late)?.map_err(failed)?;
+    let code = code_of(&query, &provider.url, endpoints.names_itself)?;
+    let grant = web::form(&[
+        ("grant_type", "authorization_code"),
+        ("code", &code),
+        ("code_verifier", &verifier),
+    ]);
+    let request = Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let answer = web::ask(&endpoints.token, &tls, request, format!("{client}&{grant}")).await?;
+    Ok(web::field(&endpoints.token, &answer, "id_token")?)
+}
+
+async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure> {
+    let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
+    let answer = web::ask(&url, tls, Request::builder(), String::new()).await?;
+    let endpoint = |field| {
+        let said = jwt::discovered(answer.text().as_bytes(), issuer, field);
+        HttpsUrl::parse(&said.map_err(|error| WebError::at(&url, error))?)
+            .map_err(|error| WebError::at(&url, format_args!("{field}: {error}")))
+    };
+    let all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
+    Ok(Endpoints {
+        authorization: endpoint("authorization_endpoint")?,
+        token: endpoint("token_endpoint")?,
+        names_itself: all["authorization_response_iss_parameter_supported"] == true,
+    })
+}
+
+/// Without a desktop, `xdg-open` would start a browser in this terminal.
+fn open(url: &str) {
+    out::error_line(format_args!("Log in with a browser on this machine:\n\n    {url}\n"));
+    let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some());
+    if let Some(browser) = env::var_os("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into()))
+    {
+        let mut command = Command::new(browser);
+        command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().ok();
+    }
+}
+
+/// The query of the first request with this state. Any page and any user of this machine can send others.
+async fn redirected(listener: &TcpListener, state: &str) -> io::Result<String> {
+    let accepted = stream::repeat(()).then(|()| listener.accept());
+    let answered = accepted.map(async |accepted| match accepted {
+        Ok((stream, _)) => timeout(REQUEST_PATIENCE, answer(stream, state)).await.ok()?.map(Ok),
+        Err(error) => Some(Err(error)),
+    });
+    let mut found =
+        Box::pin(answered.buffer_unordered(CONNECTIONS_MAX).filter_map(async |one| one));
+    found.next().await.expect("connections are accepted without end")
+}
+
+async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
+    let mut lines = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX)).lines();
+    let first = lines.next_line().await.ok()??;
+    while !lines.next_line().await.ok()??.is_empty() {}
+    let query = first.strip_prefix("GET /callback?").and_then(|rest| rest.split(' ').next());
+    let query =
+        query.filter(|query| web::form_field(query, "state").is_some_and(|said| said == state));
+    let (status, text) = match query {
+        Some(_) => ("200 OK", "You can close this page, and return to your terminal.\n"),
+        None => ("404 Not Found", "This is not the login that coffer is waiting for.\n"),
+    };
+    let head = "Content-Type: text/plain\r\nCache-Control: no-store\r\nConnection: close";
+    let page =
+        format!("HTTP/1.1 {status}\r\n{head}\r\nContent-Length: {}\r\n\r\n{text}", text.len());
+    stream.write_all(page.as_bytes()).await.ok();
+    query.map(str::to_owned)
+}
+
+fn code_of(query: &str, issuer: &str, names_itself: bool) -> Result<String, BrowserError> {
+    if web::form_field(query, "iss").map_or(names_itself, |said| said != issuer) {
+        return Err(BrowserError::OtherIssuer);
+    }
+    web::form_field(query, "code").ok_or_else(|| {
+        let said = ["error", "error_description"].map(|name| web::form_field(query, name));
+        let said: Vec<_> = said.iter().flatten().map(|text| jwt::quoted(text)).collect();
+        BrowserError::Refused(said.join(" "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_code_is_taken_from_the_provider_that_was_asked_alone() {
+        let refused = BrowserError::Refused(r#""access_denied" "not you\u{1b}""#.to_owned());
+        for (query, names_itself, expected) in [
+            ("code=a%2Fb&iss=https%3A%2F%2Fid", true, Ok("a/b".to_owned())),
+            ("code=a", false, Ok("a".to_owned())),
+            ("code=a", true, Err(BrowserError::OtherIssuer)),
+            ("code=a&iss=https://other", false, Err(BrowserError::OtherIssuer)),
+            ("error_description=not+you%1b&error=access_denied", false, Err(refused)),
+        ] {
+            assert_eq!(code_of(query, "https://id", names_itself), expected, "{query}");
+        }
+    }
+
+    #[tokio::test]
+    async fn neither_a_silent_connection_nor_another_state_ends_the_wait() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let at = listener.local_addr().unwrap();
+        let browsing = async {
+            let _silent = TcpStream::connect(at).await.unwrap();
+            for (state, status) in [("forged", "404"), ("own", "200")] {
+                let (mut stream, mut page) = (TcpStream::connect(at).await.unwrap(), String::new());
+                let request = format!("GET /callback?state={state} HTTP/1.1\r\nHost: h\r\n\r\n");
+                stream.write_all(request.as_bytes()).await.unwrap();
+                stream.read_to_string(&mut page).await.unwrap();
+                assert!(page.starts_with(&format!("HTTP/1.1 {status}")), "{page}");
+            }
+        };
+        assert_eq!(tokio::join!(redirected(&listener, "own"), browsing).0.unwrap(), "state=own");
+    }
+}

@@ -1,0 +1,80 @@
+//! Questions to an issuer over HTTPS, and the queries of URLs.
+
+use std::io;
+
+use hyper::header::HOST;
+use hyper::header::USER_AGENT;
+use hyper::http::request::Builder;
+use pki::jwt::quoted;
+use pki::url::HttpsUrl;
+use rustls::pki_types::ServerName;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::http;
+use crate::http::Answer;
+
+/// An issuer gave nothing that can be used. Its URL is not repeated whole: a query may hold a secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot log in through {host}: {reason}")]
+pub(super) struct WebError {
+    host: String,
+    reason: String,
+}
+
+impl WebError {
+    pub(super) fn at(url: &HttpsUrl, reason: impl std::fmt::Display) -> Self {
+        Self { host: url.authority().to_owned(), reason: reason.to_string() }
+    }
+}
+
+/// Asks one question, which has to go well.
+pub(super) async fn ask(
+    url: &HttpsUrl,
+    tls: &TlsConnector,
+    request: Builder,
+    body: String,
+) -> Result<Answer, WebError> {
+    let request =
+        request.uri(url.target()).header(HOST, url.authority()).header(USER_AGENT, http::AGENT);
+    let request = request.body(body).map_err(|error| WebError::at(url, error))?;
+    let connecting = async {
+        let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
+        tls.connect(name, TcpStream::connect((url.host(), url.port())).await?).await
+    };
+    let answer = Box::pin(http::ask(connecting, request)).await;
+    let answer = answer.map_err(|error| WebError::at(url, error))?;
+    if answer.status.is_success() {
+        return Ok(answer);
+    }
+    let said = ["error", "error_description"].map(|name| field(url, &answer, name));
+    let said: Vec<_> = said.iter().flatten().map(|text| quoted(text)).collect();
+    Err(WebError::at(url, format!("it answers {} {}", answer.status, said.join(" ")).trim_end()))
+}
+
+/// One text of an answer in JSON.
+pub(super) fn field(url: &HttpsUrl, answer: &Answer, name: &str) -> Result<String, WebError> {
+    let mut all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
+    match all.get_mut(name).map(Value::take) {
+        Some(Value::String(text)) => Ok(text),
+        _ => Err(WebError::at(url, format_args!("its answer has no '{name}'"))),
+    }
+}
+
+/// A URL with more in its query.
+pub(super) fn with_query(url: &str, query: &str) -> String {
+    format!("{url}{}{query}", if url.contains('?') { '&' } else { '?' })
+}
+
+/// As a query, or as the body of a form.
+pub(super) fn form(fields: &[(&str, &str)]) -> String {
+    let fields = fields.iter().map(|(name, value)| format!("{name}={}", http::quoted(value)));
+    fields.collect::<Vec<_>>().join("&")
+}
+
+/// One field of a query.
+pub(super) fn form_field(query: &str, name: &str) -> Option<String> {
+    let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
+    pki::url::percent_decoded(&value.replace('+', " "))
+}

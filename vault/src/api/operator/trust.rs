@@ -1,0 +1,148 @@
+//! Issuers, and new logins of programs, as calls say them.
+
+use std::sync::Arc;
+
+use pki::access_token::{AccessToken, ENTROPY_BYTES};
+use pki::jwt::{self, KeySet};
+use pki::url::HttpsUrl;
+use proto::v1;
+use proto::v1::add_login_request::Way;
+use tonic::Status;
+use vault_core::access::{
+    IdentityChange, Issuer, IssuerKind, IssuerName, JwtLogin, Login, Network, OidcClient, Policy,
+    Step, Token, TokenDigest,
+};
+use vault_core::command::Action;
+use vault_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
+use vault_core::time::Timestamp;
+use zeroize::Zeroizing;
+
+use super::login;
+use super::subjects::{binding_from, change_of, end_from, invalid};
+use crate::api::convert::nanos;
+use crate::manager::{Manager, RequestContext};
+use crate::os::entropy;
+use crate::tls::to_issuer;
+
+pub(super) fn issuer_name_from(text: &str) -> Result<IssuerName, Status> {
+    IssuerName::parse(text).map_err(invalid)
+}
+
+pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
+    let v1::SetIssuerRequest { issuer, keys } = request;
+    let issuer = issuer.unwrap_or_default();
+    if keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_ANSWER_BYTES_MAX) {
+        return Err(invalid(format_args!("the keys have at most {ISSUER_ANSWER_BYTES_MAX} bytes")));
+    }
+    let v1::Issuer { client_id: id, scopes, groups_claim, .. } = issuer;
+    Ok(Issuer {
+        name: issuer_name_from(&issuer.name)?,
+        kind: IssuerKind::parse(&issuer.kind).map_err(invalid)?,
+        url: HttpsUrl::parse(&issuer.url).map_err(invalid)?,
+        keys: keys.map(|keys| KeySet::parse(&keys).map(Arc::new)).transpose().map_err(invalid)?,
+        ca: issuer.ca.as_deref().map(ca_from).transpose()?,
+        is_private: issuer.is_private,
+        client: (!id.is_empty()).then_some(OidcClient { id, scopes, groups_claim }),
+    })
+}
+
+/// Certificates and nothing else: strangers are sent those of a provider, and a file may have a key in it, too.
+fn ca_from(pem: &str) -> Result<String, Status> {
+    let is_usable = pem.len() <= ISSUER_CA_BYTES_MAX
+        && pki::pem::pem_to_der(pem).is_ok()
+        && to_issuer(Some(pem)).is_ok();
+    is_usable.then(|| pem.to_owned()).ok_or_else(|| {
+        invalid(format_args!(
+            "expected the CA as certificates in PEM and nothing else, with at most {ISSUER_CA_BYTES_MAX} bytes"
+        ))
+    })
+}
+
+fn issuer_to(issuer: &Issuer) -> v1::Issuer {
+    let OidcClient { id: client_id, scopes, groups_claim } =
+        issuer.client.clone().unwrap_or_default();
+    let (name, kind, url) =
+        (issuer.name.to_string(), issuer.kind.to_string(), issuer.url.to_string());
+    let (ca, is_private) = (issuer.ca.clone(), issuer.is_private);
+    v1::Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim }
+}
+
+pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer> {
+    let one = |issuer: &Arc<Issuer>| {
+        let (keys, error) = manager.issuer_status(policy, issuer);
+        v1::ListedIssuer {
+            issuer: Some(issuer_to(issuer)),
+            are_keys_given: issuer.keys.is_some(),
+            keys: u32::try_from(keys).unwrap_or(u32::MAX),
+            error: error.unwrap_or_default(),
+        }
+    };
+    policy.issuers().map(one).collect()
+}
+
+/// The provider of OIDC with this name, or else the only one. Anybody may ask: it stands in the address of each login page.
+pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status> {
+    let all: Vec<_> = policy.issuers().filter(|one| one.client.is_some()).collect();
+    let is_meant = |one: &&&Arc<Issuer>| {
+        one.name.as_str().eq_ignore_ascii_case(name) || name.is_empty() && all.len() == 1
+    };
+    all.iter().find(is_meant).map(|one| issuer_to(one)).ok_or_else(|| {
+        let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();
+        Status::not_found(if names.is_empty() {
+            "this cluster has no OIDC provider. An admin can add one: coffer access issuer add --help".to_owned()
+        } else {
+            format!("choose an OIDC provider with --oidc=NAME: this cluster has {}", names.join(", "))
+        })
+    })
+}
+
+pub(super) fn token_to(token: &Token) -> v1::AccessToken {
+    v1::AccessToken {
+        id: token.digest.to_string(),
+        until: nanos(token.until),
+        from: token.from.iter().map(ToString::to_string).collect(),
+        used_at: token.used_at.map_or(0, nanos),
+    }
+}
+
+fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
+    let mut random = Zeroizing::new([0; ENTROPY_BYTES]);
+    entropy::fill(random.as_mut());
+    let secret = AccessToken::new(&random);
+    let from: Result<_, _> = wanted.from.iter().map(|network| Network::parse(network)).collect();
+    let until = if wanted.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(wanted.until) };
+    let (digest, from) = (TokenDigest(secret.digest()), from.map_err(invalid)?);
+    Ok((secret, Token { digest, until, from, used_at: None }))
+}
+
+/// Gives a program a way to log in, and a binding if one is named; and tells all that it needs for that.
+pub(super) async fn add_login(
+    manager: &Manager,
+    context: RequestContext,
+    request: v1::AddLoginRequest,
+) -> Result<v1::AddLoginResponse, Status> {
+    let v1::AddLoginRequest { name, binding, addr, way } = request;
+    let grant = binding.map(|one| binding_from(Some(v1::Binding { subject: name.clone(), ..one })));
+    let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
+    let mut secret = None;
+    match way.ok_or_else(|| invalid("expected a login by JWT, or a token"))? {
+        Way::Jwt(text) => {
+            change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?))
+        }
+        Way::Token(wanted) => {
+            (secret, change.add_token) = Some(new_token(&wanted, manager.now())?).unzip()
+        }
+    }
+    let token = change.add_token.as_ref().map(token_to);
+    let action = Action::Access(Step::Identity(Box::new(change)));
+    manager.judge(&context, &action).await?;
+    let view = manager.read().await?;
+    let line = login::line(manager, login::addr_of(manager, &view.state, addr)?, None).await?;
+    Ok(v1::AddLoginResponse {
+        index: manager.act_for(context, action).await?.index,
+        line,
+        audience: jwt::audience(manager.membership().cluster.as_str()),
+        token,
+        token_secret: secret.map(|secret| secret.expose().to_owned()).unwrap_or_default(),
+    })
+}
