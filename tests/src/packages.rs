@@ -1,4 +1,4 @@
-//! Programs of others that tests ask: packages of Debian and of Python, downloaded once beside what cargo builds, and
+//! Programs of others that tests ask: packages of Debian, of Python and of npm, downloaded once beside what cargo builds, and
 //! never installed.
 
 use std::fs;
@@ -38,6 +38,12 @@ pub fn debian_root() -> Option<PathBuf> {
 pub fn python(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-m", "pip", "install", "--quiet", "--target", "."], packages].concat();
     made(name, |draft| run("python3", &args, draft))
+}
+
+/// A folder that Node.js finds these packages from; `None` where they cannot be had.
+pub fn npm(name: &str, packages: &[&str]) -> Option<PathBuf> {
+    let args = [&["install", "--silent", "--ignore-scripts", "--prefix", "."], packages].concat();
+    made(name, |draft| run("npm", &args, draft))
 }
 
 /// A program of `tests/clients`, which uses libraries of crates.io that nothing else here needs; `None` where they cannot be

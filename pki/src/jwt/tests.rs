@@ -1,1 +1,235 @@
 //! Each check of a JWT, with a token that fails it alone.
+
+use ring::hmac;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::json;
+use static_assertions::assert_not_impl_any;
+
+use super::*;
+use crate::pem::encode_url;
+
+assert_not_impl_any!(Jwt<'_>: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
+
+const NOW: u64 = 1_800_000_000;
+const EXPECTED: Expected<'_> = Expected { issuer: "https://ci", audience: "coffer:c", nonce: None };
+
+/// Signed by `openssl dgst -sha256 -sign`, with the key of this modulus.
+const BY_OPENSSL: &str = "\
+eyJhbGciOiJSUzI1NiIsImtpZCI6InJzYSIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJodHRwczovL2NpIiwiYXVkIjoiY29mZmV\
+yOmMiLCJpYXQiOjE4MDAwMDAwMDAsImV4cCI6MTgwMDAwMDMwMCwic3ViIjoiam9iIn0.f9_JZdHxZED_T1YkCCtjTtSlRu2\
+EaHadOk0pQm8ApiCCLMlTYxbxMY0elu24SsIie5t8YDlBvHqGJrTIYOi8ZnIM4V3u3g2YYy5CBR-x6baal3b2dBeyKDy9oyb\
+um2AsfkrHTUJwYf_kK7R8iwf1yGiDWAMlVilXrO67Mzo4SYCHo44-iES68iiVy783YyaIGPGbLW651WVS35kQOBe8b-WziUp\
+5FT2pWKHk-mCkneRPxxATdvsSy27BjLrvA-4YnFAZuFVKCDOFtD24YDmzSqBOvGYAkFuOp6-JBxwkYq6Q-Fng2a5FKRXH3zz\
+EkYD-7WggHKLuOoz6kzVOvbrUxw";
+const MODULUS: &str = "\
+1GiQZ1_0fgJouocmCkbdwgLpAWFTcCLEg14mtmcPlLPe0K7gtA17kUbcPRHFrI0pBHXgfft8j5evqFmt-VOsEt56-ChFQjxA\
+d7KjMdvpSwyaP-iMW0wwJfZ7f6FwaDQgeG8thcBzENAYnfopnG9mrjHiHDPYZRAi3fl7qiSHCDeVwUpDtKQRQ7bdyYtzWCs1\
+W5_c8Iadwxqa3MY7DAgdL83JzAR1l4sxtYGN_xcw6j8Uf0OgBlvklxnW1Y-7oDfc1qyN3NSvOMU5RKbfxJVJqWQ9Xaz8jmwC\
+VjFM8l2Pl59rsTyURgAsS8BcqGAQcVPKBNgkjItEPDT2Xd_-lItFoQ";
+
+struct Signer(EcdsaKeyPair);
+
+impl Signer {
+    fn new() -> Self {
+        let document = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).unwrap();
+        Self(EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &SystemRandom::new()).unwrap())
+    }
+
+    fn jwk(&self) -> Value {
+        let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
+        json!({"kid": "ec", "kty": "EC", "crv": "P-256", "x": encode_url(x), "y": encode_url(y)})
+    }
+
+    fn sign_text(&self, header: &str, claims: &str) -> String {
+        let signed = format!("{}.{}", encode_url(header.as_bytes()), encode_url(claims.as_bytes()));
+        let signature = self.0.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+        format!("{signed}.{}", encode_url(signature.as_ref()))
+    }
+
+    /// A good token, but for these changes.
+    fn sign(&self, header: Value, claims: Value) -> String {
+        let good = json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
+        let header = changed(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
+        self.sign_text(&header.to_string(), &changed(good, claims).to_string())
+    }
+
+    fn keys(&self) -> KeySet {
+        keys(&[rsa_jwk(), self.jwk()]).unwrap()
+    }
+}
+
+/// `null` removes a member.
+fn changed(mut object: Value, changes: Value) -> Value {
+    let members = object.as_object_mut().unwrap();
+    members.extend(changes.as_object().unwrap().clone());
+    members.retain(|_, value| !value.is_null());
+    object
+}
+
+fn rsa_jwk() -> Value {
+    json!({"kid": "rsa", "kty": "RSA", "use": "sig", "alg": "RS256", "n": MODULUS, "e": "AQAB"})
+}
+
+fn keys(all: &[Value]) -> Result<KeySet, KeySetError> {
+    KeySet::parse(json!({"keys": all}).to_string().as_bytes())
+}
+
+fn verified(token: &str, keys: &KeySet) -> Result<(), JwtError> {
+    Jwt::parse(token)?.verify(keys, EXPECTED, NOW).map(drop)
+}
+
+#[test]
+fn a_token_of_either_algorithm_holds_and_none_with_a_character_changed() {
+    let signer = Signer::new();
+    let keys = KeySet::parse(signer.keys().to_json().as_bytes()).unwrap();
+    assert_eq!(keys, signer.keys());
+    for token in [BY_OPENSSL.to_owned(), signer.sign(json!({}), json!({}))] {
+        assert_eq!(verified(&token, &keys), Ok(()));
+        for at in 0..token.len() {
+            let mut wrong = token.clone().into_bytes();
+            wrong[at] = if wrong[at] == b'A' { b'B' } else { b'A' };
+            assert!(verified(str::from_utf8(&wrong).unwrap(), &keys).is_err(), "{at}");
+        }
+    }
+}
+
+#[test]
+fn a_token_of_another_form_is_refused() {
+    let signer = Signer::new();
+    let (good, header) = (signer.sign(json!({}), json!({})), r#"{"alg":"ES256","kid":"ec"}"#);
+    let claims = r#"{"iss":"https://ci","aud":"coffer:c","exp":1800000300}"#;
+    assert_eq!(verified(&signer.sign_text(header, claims), &signer.keys()), Ok(()));
+    for (case, token) in [
+        ("two parts", good.rsplit_once('.').unwrap().0.to_owned()),
+        ("four parts", format!("{good}.")),
+        ("padding", format!("{good}==")),
+        ("a newline", format!("{good}\n")),
+        ("base64 that is not for URLs", BY_OPENSSL.replace('-', "+").replace('_', "/")),
+        ("a header twice", signer.sign_text(&header.replace('{', r#"{"alg":"none","#), claims)),
+        ("a claim twice", signer.sign_text(header, &claims.replace('{', r#"{"aud":"other","#))),
+        ("no object", signer.sign_text(header, "[]")),
+    ] {
+        assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Malformed), "{case}");
+    }
+    let long = signer.sign(json!({}), json!({"a": "a".repeat(JWT_BYTES_MAX * 3 / 4)}));
+    assert_eq!(verified(&long, &signer.keys()), Err(JwtError::TooLarge));
+}
+
+#[test]
+fn each_check_of_the_header_refuses_by_itself() {
+    let signer = Signer::new();
+    for (header, expected) in [
+        (json!({"typ": null}), Ok(())),
+        (json!({"crit": ["b64"]}), Err(JwtError::Extension)),
+        (json!({"zip": "DEF"}), Err(JwtError::Extension)),
+        (json!({"alg": "none"}), Err(JwtError::Algorithm)),
+        (json!({"alg": "es256"}), Err(JwtError::Algorithm)),
+        (json!({"alg": null}), Err(JwtError::Algorithm)),
+        (json!({"alg": "RS256"}), Err(JwtError::UnknownKey)),
+        (json!({"kid": "rsa"}), Err(JwtError::UnknownKey)),
+        (json!({"kid": "other"}), Err(JwtError::UnknownKey)),
+        (json!({"kid": null}), Err(JwtError::UnknownKey)),
+        (json!({"kid": 1}), Err(JwtError::Malformed)),
+        (json!({"typ": "at+jwt"}), Err(JwtError::Type)),
+        (json!({"typ": "logout+jwt"}), Err(JwtError::Type)),
+    ] {
+        assert_eq!(
+            verified(&signer.sign(header.clone(), json!({})), &signer.keys()),
+            expected,
+            "{header}"
+        );
+    }
+    let unnamed = signer.sign(json!({"kid": null}), json!({}));
+    assert_eq!(verified(&unnamed, &keys(&[signer.jwk()]).unwrap()), Ok(()), "the only key");
+}
+
+#[test]
+fn a_token_cannot_bring_its_own_key_or_be_signed_with_a_public_one() {
+    let (signer, forger) = (Signer::new(), Signer::new());
+    let brought = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
+    assert_eq!(verified(&brought, &signer.keys()), Err(JwtError::Signature));
+    let token = forger.sign(json!({"alg": "HS256", "kid": "rsa"}), json!({}));
+    let signed = token.rsplit_once('.').unwrap().0;
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, MODULUS.as_bytes()), signed.as_bytes());
+    let token = format!("{signed}.{}", encode_url(tag.as_ref()));
+    assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Algorithm));
+}
+
+#[test]
+fn each_check_of_the_claims_refuses_by_itself() {
+    let (signer, own) = (Signer::new(), || "coffer:c".to_owned());
+    for (claims, expected) in [
+        (json!({"iss": "https://ci/"}), Err(JwtError::Issuer)),
+        (json!({"iss": "https://CI"}), Err(JwtError::Issuer)),
+        (json!({"iss": null}), Err(JwtError::Issuer)),
+        (json!({"aud": ["coffer:c"]}), Ok(())),
+        (json!({"aud": "coffer:cc"}), Err(JwtError::Audience(own()))),
+        (json!({"aud": []}), Err(JwtError::Audience(own()))),
+        (json!({"aud": null}), Err(JwtError::Audience(own()))),
+        (json!({"aud": ["other", "coffer:c"]}), Err(JwtError::Party(own()))),
+        (json!({"aud": ["other", "coffer:c"], "azp": "other"}), Err(JwtError::Party(own()))),
+        (json!({"aud": ["other", "coffer:c"], "azp": "coffer:c"}), Ok(())),
+        (json!({"exp": null}), Err(JwtError::Times)),
+        (json!({"exp": (NOW + 300).to_string()}), Err(JwtError::Times)),
+        (json!({"nbf": "never"}), Err(JwtError::Times)),
+        (json!({"iat": NOW - 300, "exp": NOW - 59}), Ok(())),
+        (json!({"iat": NOW - 300, "exp": NOW - 60}), Err(JwtError::Expired { secs: 60 })),
+        (json!({"iat": NOW + 60, "nbf": NOW + 60}), Ok(())),
+        (json!({"iat": NOW + 61}), Err(JwtError::Early { secs: 61 })),
+        (json!({"nbf": NOW + 61}), Err(JwtError::Early { secs: 61 })),
+        (json!({"exp": NOW + 86_400}), Ok(())),
+        (json!({"iat": NOW - 86_101}), Err(JwtError::Lifetime)),
+        (json!({"iat": null, "exp": NOW + 86_401}), Err(JwtError::Lifetime)),
+    ] {
+        assert_eq!(
+            verified(&signer.sign(json!({}), claims.clone()), &signer.keys()),
+            expected,
+            "{claims}"
+        );
+    }
+}
+
+#[test]
+fn an_id_token_holds_for_the_key_of_its_nonce_alone() {
+    let (signer, [own, other]) = (Signer::new(), [1, 2].map(|n| KeyDigest::from_bytes([n; 32])));
+    for (said, expected) in
+        [(Some(&own), Ok(())), (Some(&other), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
+    {
+        let token = signer.sign(json!({}), json!({"nonce": said.map(nonce)}));
+        let (jwt, for_own) =
+            (Jwt::parse(&token).unwrap(), Expected { nonce: Some(&own), ..EXPECTED });
+        assert_eq!(jwt.verify(&signer.keys(), for_own, NOW).map(drop), expected);
+    }
+}
+
+#[test]
+fn claims_are_text_also_behind_a_pointer_but_lists_are_not() {
+    let all = json!({"a": "x", "n": 7, "b": true, "l": ["x", 1], "k/8": {"s": {"uid": "u"}}});
+    let claims = Claims(all.as_object().unwrap());
+    let texts =
+        ["a", "n", "b", "/k~18/s/uid", "l", "k/8", "/k~18/t", "/"].map(|name| claims.text(name));
+    let expected = [Some("x"), Some("7"), Some("true"), Some("u"), None, None, None, None];
+    assert_eq!(texts.each_ref().map(Option::as_deref), expected);
+    assert!(claims.texts("l").eq(["x"]) && claims.texts("a").eq(["x"]));
+}
+
+#[test]
+fn keys_that_cannot_verify_are_passed_over_and_private_ones_refused() {
+    let short = encode_url(&[0xff; 128]);
+    for change in
+        [json!({"use": "enc"}), json!({"alg": "PS256"}), json!({"n": short}), json!({"kty": "oct"})]
+    {
+        let unusable = changed(rsa_jwk(), change);
+        assert_eq!(keys(std::slice::from_ref(&unusable)), Err(KeySetError::Empty), "{unusable}");
+        assert_eq!(keys(&[unusable, rsa_jwk()]).unwrap().count(), 1);
+    }
+    assert_eq!(keys(&[changed(rsa_jwk(), json!({"d": "AQAB"}))]), Err(KeySetError::Private));
+    assert_eq!(keys(&vec![rsa_jwk(); KEYS_MAX + 1]), Err(KeySetError::TooMany));
+}
+
+#[test]
+fn what_others_wrote_is_escaped_and_cut() {
+    assert_eq!(quoted("a\"\n\u{202e}"), r#""a\"\n\u{202e}""#);
+    assert_eq!(quoted(&"\n".repeat(999)).len(), 254 + 2);
+}

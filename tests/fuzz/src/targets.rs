@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pki::access_token::AccessToken;
 use pki::csr::{self, CSR_BYTES_MAX};
 use pki::external::{self, Wanted};
 use pki::identity::{Claim, Role};
 use pki::import::{Import, import};
+use pki::jwt::{Expected, Jwt, KeySet, discovered};
 use pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
-use pki::pem::pem_to_der;
+use pki::pem::{encode_url, pem_to_der};
 use pki::token::JoinToken;
 use pki::validity::Validity;
 use prost::Message;
@@ -22,7 +24,7 @@ use vault::storage::keyring::Keyring;
 use vault::storage::log::{self, LogKey, Options};
 use vault::storage::node::Membership;
 use vault::storage::snapshot::read_records;
-use vault_core::access::PolicyFile;
+use vault_core::access::{JwtLogin, Network, PolicyFile};
 use vault_core::assignment::Facts;
 use vault_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use vault_core::labels::Labels;
@@ -34,12 +36,13 @@ use vault_core::time::Timestamp;
 pub type Hostile = fn(&[u8]);
 
 /// Every target with its name, and the golden vectors that it starts from.
-pub const ALL: [(&str, Hostile, &[&str]); 18] = [
+pub const ALL: [(&str, Hostile, &[&str]); 19] = [
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
     ("csr", request, &[]),
     ("disk_key", disk_key, &["disk-key"]),
     ("join_token", join_token, &[]),
+    ("jwt", jwt, &[]),
     ("keyring", keyring, &["keyring", "sealed-file"]),
     ("labels", labels, &[]),
     ("log_segment", log_segment, &["log-segment"]),
@@ -206,6 +209,33 @@ pub fn login(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(line) = LoginLine::parse(text) {
         assert_eq!(line.to_text().as_str(), text);
+    }
+}
+
+/// What programs log in with, and what issuers answer. Lines are also taken as the parts of a JWT, which nobody signed.
+pub fn jwt(data: &[u8]) {
+    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys")).expect("they are keys");
+    let lines = data.split(|byte| *byte == b'\n').chain([&[1; 64][..]]);
+    let (made, text) =
+        (lines.map(encode_url).collect::<Vec<_>>().join("."), String::from_utf8_lossy(data));
+    for jwt in [Jwt::parse(&made), Jwt::parse(&text)].into_iter().flatten() {
+        let expected = Expected { issuer: jwt.claimed_issuer(), audience: "a", nonce: None };
+        assert!(jwt.verify(&own, expected, 0).is_err());
+    }
+    if let Ok(keys) = KeySet::parse(data) {
+        assert_eq!(KeySet::parse(keys.to_json().as_bytes()), Ok(keys));
+    }
+    if let Err(error) = discovered(data, "https://ci", "jwks_uri") {
+        assert!(!error.to_string().contains(char::is_control));
+    }
+    if let Ok(login) = JwtLogin::parse(&text) {
+        assert_eq!(JwtLogin::parse(&login.to_string()), Ok(login));
+    }
+    if let Ok(network) = Network::parse(&text) {
+        assert_eq!(Network::parse(&network.to_string()), Ok(network));
+    }
+    if let Ok(token) = AccessToken::parse(&text) {
+        assert_eq!(token.expose().len(), 43);
     }
 }
 

@@ -77,12 +77,17 @@ pub(crate) struct Person {
 impl Person {
     /// Has a key in `~/.ssh`, and is known to no cluster.
     pub(crate) fn new(name: &'static str) -> Self {
-        let person = Self { name, host: None, agent: None, home: Scratch::new() };
+        let person = Self::without_key(name);
         fs::create_dir(person.home.path(".ssh")).unwrap();
         let mut keygen = person.command(Path::new("ssh-keygen"));
         keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(person.ssh_key());
         Run::of(&mut keygen, b"").said();
         person
+    }
+
+    /// Has an empty home: a job, or somebody who logs in with a browser.
+    pub(crate) fn without_key(name: &'static str) -> Self {
+        Self { name, host: None, agent: None, home: Scratch::new() }
     }
 
     /// The same on a host of `tests::hosts`.
@@ -131,6 +136,8 @@ impl Person {
         for variable in ["SSH_AUTH_SOCK", "DOCKER_CONFIG", "DOCKER_CONTEXT", "VISUAL"] {
             command.env_remove(variable);
         }
+        // The tests themselves may be a job of GitHub.
+        command.env_remove("ACTIONS_ID_TOKEN_REQUEST_URL");
         if self.agent.is_some() {
             command.env("SSH_AUTH_SOCK", self.home.path("agent"));
         }

@@ -7,6 +7,7 @@ mod cluster;
 mod root;
 mod services;
 mod tokens;
+mod trust;
 mod values;
 mod workers;
 use std::collections::BTreeMap;

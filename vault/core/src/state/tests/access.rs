@@ -2,6 +2,7 @@
 
 mod files;
 mod logins;
+mod programs;
 mod properties;
 mod requests;
 

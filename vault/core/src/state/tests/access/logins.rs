@@ -5,7 +5,7 @@ use crate::access::Login;
 use crate::cluster::ApiRoot;
 use crate::limits::{IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS};
 
-fn is_in(world: &World, session: &str) -> bool {
+pub(super) fn is_in(world: &World, session: &str) -> bool {
     world.rights(session).require_login().is_ok()
 }
 

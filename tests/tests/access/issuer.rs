@@ -1,0 +1,186 @@
+//! An issuer of JWTs, as a CI service is one: it serves its keys over HTTPS, gives a job its JWT as GitHub does, and can be made
+//! to do one thing wrong.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use pki::pem::encode_url;
+use rcgen::CertifiedKey;
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+use tests::Scratch;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+
+/// What a job of GitHub asks for its JWT with.
+pub(crate) const BEARER: &str = "the-runners-own";
+
+/// How the issuer answers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Manner {
+    Honest,
+    Slow,
+    Down,
+    Redirects,
+    Huge,
+    CallsItselfOtherwise,
+    /// Says that its keys are at this URL.
+    PointsAt(&'static str),
+}
+
+pub(crate) struct Issuer {
+    scratch: Scratch,
+    state: Arc<Mutex<State>>,
+    /// Ends the server with it.
+    _runtime: Runtime,
+}
+
+pub(crate) struct State {
+    url: String,
+    key: EcdsaKeyPair,
+    pub(crate) manner: Manner,
+    /// How far its clock is ahead.
+    pub(crate) ahead_secs: u64,
+    /// How often it was asked for its description.
+    pub(crate) asked: u64,
+    /// The claims of the job that asks for a JWT.
+    pub(crate) job: Value,
+}
+
+fn new_key() -> EcdsaKeyPair {
+    let document = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).unwrap();
+    EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &SystemRandom::new()).unwrap()
+}
+
+/// A certificate for an address, which is its own CA: as `ca.pem` and `key.pem` in a folder, too.
+pub(crate) fn certified(address: &str, folder: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
+    let own = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
+    std::fs::write(folder.path("ca.pem"), own.cert.pem()).unwrap();
+    std::fs::write(folder.path("key.pem"), own.signing_key.serialize_pem()).unwrap();
+    own
+}
+
+impl Issuer {
+    /// Serves at an address of this host.
+    pub(crate) fn at(address: &str) -> Self {
+        let scratch = Scratch::new();
+        let own = certified(address, &scratch);
+        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+        let config = ServerConfig::builder().with_no_client_auth();
+        let config = config.with_single_cert(vec![own.cert.der().clone()], key.into()).unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()
+            .unwrap();
+        let listener = runtime
+            .block_on(TcpListener::bind(SocketAddr::new(address.parse().unwrap(), 0)))
+            .unwrap();
+        let (url, key) = (format!("https://{}", listener.local_addr().unwrap()), new_key());
+        let state =
+            State { url, key, manner: Manner::Honest, ahead_secs: 0, asked: 0, job: json!({}) };
+        let state = Arc::new(Mutex::new(state));
+        let shared = Arc::clone(&state);
+        runtime.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve(acceptor.clone(), Arc::clone(&shared), stream));
+            }
+        });
+        Self { scratch, state, _runtime: runtime }
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    pub(crate) fn url(&self) -> String {
+        self.state().url.clone()
+    }
+
+    pub(crate) fn ca(&self) -> PathBuf {
+        self.scratch.path("ca.pem")
+    }
+
+    /// For `access issuer add`.
+    pub(crate) fn flags(&self) -> String {
+        format!("--url {} --private --ca {}", self.url(), self.ca().display())
+    }
+}
+
+impl State {
+    /// From now on it has another key, and the former no longer.
+    pub(crate) fn change_key(&mut self) {
+        self.key = new_key();
+    }
+
+    fn key_id(&self) -> String {
+        encode_url(&self.key.public_key().as_ref()[..9])
+    }
+
+    pub(crate) fn keys(&self) -> String {
+        let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
+        let (kid, x, y) = (self.key_id(), encode_url(x), encode_url(y));
+        json!({"keys": [{"kid": kid, "kty": "EC", "crv": "P-256", "x": x, "y": y}]}).to_string()
+    }
+
+    /// A JWT for an hour, with these claims besides.
+    pub(crate) fn sign(&self, audience: &str, claims: &Value) -> String {
+        let now = vault::os::clock::now().secs() + self.ahead_secs;
+        let mut all = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
+        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        let parts = [json!({"alg": "ES256", "typ": "JWT", "kid": self.key_id()}), all];
+        let signed = parts.map(|part| encode_url(part.to_string().as_bytes())).join(".");
+        let signature = self.key.sign(&SystemRandom::new(), signed.as_bytes()).unwrap();
+        format!("{signed}.{}", encode_url(signature.as_ref()))
+    }
+
+    /// Status and further headers, and the body; nothing if it is never to come.
+    fn answer(&mut self, head: &str) -> Option<(String, String)> {
+        let (url, path) = (&self.url, head.split(' ').nth(1).unwrap_or_default());
+        self.asked += u64::from(path == "/.well-known/openid-configuration");
+        let described =
+            |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
+        let body = match (self.manner, path.strip_prefix("/job?api-version=2.0&audience=")) {
+            (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
+                json!({"value": self.sign(&audience.replace("%3A", ":"), &self.job)}).to_string()
+            }
+            (_, Some(_)) => return Some(("401 Unauthorized".into(), String::new())),
+            (Manner::Slow, _) => return None,
+            (Manner::Down, _) => return Some(("503 Service Unavailable".into(), String::new())),
+            (Manner::Redirects, _) if path == "/keys" => {
+                return Some((format!("302 Found\r\nLocation: {url}/keys?moved"), self.keys()));
+            }
+            (Manner::Huge, _) if path == "/keys" => self.keys() + &" ".repeat(256 << 10),
+            _ if path.starts_with("/keys") => self.keys(),
+            (Manner::CallsItselfOtherwise, _) => described("https://other", &format!("{url}/keys")),
+            (Manner::PointsAt(keys), _) => described(url, keys),
+            _ => described(url, &format!("{url}/keys")),
+        };
+        Some(("200 OK".into(), body))
+    }
+}
+
+/// One question.
+async fn serve(
+    acceptor: TlsAcceptor,
+    state: Arc<Mutex<State>>,
+    stream: TcpStream,
+) -> io::Result<()> {
+    let (mut stream, mut head) = (acceptor.accept(stream).await?, Vec::new());
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await?);
+    }
+    let answer = state.lock().unwrap().answer(&String::from_utf8_lossy(&head));
+    let Some((status, body)) = answer else { return std::future::pending().await };
+    let answer = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(answer.as_bytes()).await?;
+    stream.shutdown().await
+}

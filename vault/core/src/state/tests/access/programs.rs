@@ -1,0 +1,267 @@
+//! Issuers, JWTs and tokens: who gets in by them, for how long, and who may set them up.
+
+use pki::url::HttpsUrl;
+
+use super::logins::is_in;
+use super::*;
+use crate::access::{
+    Issuer, IssuerKind, IssuerName, JwtEntry, JwtLogin, Login, Network, OidcClient,
+    Token as AccessToken, TokenDigest as AccessDigest,
+};
+use crate::cluster::ApiRoot;
+use crate::feature::{PIPELINES, since};
+use crate::limits::{ACCESS_TOKEN_NS_MAX, PROGRAM_SESSION_NS, SESSION_NS};
+
+const CI: &str = "jwt github repository_id=1 environment=production";
+const HOUR: u64 = 3_600 * SECOND;
+
+/// The pipeline `ci` is a developer, and `corp` is a provider of OIDC.
+fn world_of(bindings: &[&str]) -> World {
+    let world = World::of(bindings);
+    let mut world = World { state: rights::raised(world.state, PIPELINES), ..world };
+    world.root([trust("ci", CI), give("ci developer *", FOREVER), set(corp())]);
+    world
+}
+
+fn corp() -> Issuer {
+    let (name, url) = (IssuerName::parse("corp").unwrap(), HttpsUrl::parse("https://id").unwrap());
+    let client = Some(OidcClient { id: "coffer".into(), ..OidcClient::default() });
+    Issuer { client, ..Issuer::new(name, IssuerKind::Oidc, url) }
+}
+
+fn github() -> Issuer {
+    Issuer::preset(&IssuerName::parse("github").unwrap()).unwrap()
+}
+
+fn set(issuer: Issuer) -> Action {
+    Action::Access(Step::SetIssuer(Arc::new(issuer)))
+}
+
+fn unset(issuer: Issuer, force: bool) -> Action {
+    Action::Access(Step::RemoveIssuer { name: issuer.name, force })
+}
+
+fn login(text: &str) -> Login {
+    Login::Jwt(JwtLogin::parse(text).unwrap())
+}
+
+fn trust(name: &str, text: &str) -> Action {
+    change(name, |change| change.add_login = Some(login(text)))
+}
+
+fn enter(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
+    let (session, login) = (key_of(session), JwtLogin::parse(login).unwrap());
+    let mut entry = JwtEntry { session, login, groups: Vec::new(), code: None, newcomer: None };
+    fill(&mut entry);
+    Action::Access(Step::JwtLogin(Box::new(entry)))
+}
+
+fn job(session: &str) -> Action {
+    enter(session, CI, |_| {})
+}
+
+/// For the network 10.0.0.0/8.
+fn token(name: &str, secret: &str, until_ns: u64) -> Action {
+    let (digest, from) =
+        (AccessDigest(bytes_of(secret)), vec![Network::parse("10.0.0.0/8").unwrap()]);
+    let token = AccessToken { digest, until: Timestamp::from_nanos(until_ns), from, used_at: None };
+    change(name, |change| change.add_token = Some(token))
+}
+
+fn show(session: &str, secret: &str, from: &str) -> Action {
+    let (session, token) = (key_of(session), AccessDigest(bytes_of(secret)));
+    Action::Access(Step::TokenLogin { session, token, from: from.parse().unwrap() })
+}
+
+#[test]
+fn the_session_of_a_pipeline_ends_in_each_way_that_it_should() {
+    let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
+    let suspend = |is| change("ci", |ci| ci.is_suspended = Some(is));
+    for ending in [
+        vec![Action::Access(Step::Logout(key_of("job")))],
+        vec![suspend(true), suspend(false)],
+        vec![change("ci", |ci| ci.remove_login = Some(login(CI))), trust("ci", CI)],
+        vec![Action::Access(Step::Remove(subject("ci"))), trust("ci", CI)],
+        vec![unset(github(), true), trust("ci", CI)],
+        vec![Action::SetApiRoot(root, true)],
+    ] {
+        let mut world = world_of(&[]);
+        world.root([job("job")]);
+        assert_eq!(world.by("job", secret("a")), Ok(()));
+        world.root(ending.clone());
+        assert!(!is_in(&world, "job"), "{ending:?}");
+    }
+    let mut world = world_of(&[]);
+    world.root([job("job")]);
+    assert_eq!(world.rights("job").session().unwrap().until, world.now.plus(PROGRAM_SESSION_NS));
+}
+
+#[test]
+fn many_jobs_of_one_pipeline_end_neither_each_other_nor_a_person() {
+    let mut world = world_of(&["bob"]);
+    world.root((0..1_000).map(|n| job(&n.to_string())));
+    assert!(is_in(&world, "0") && is_in(&world, "999") && is_in(&world, "bob"));
+    for taken in ["0", "bob"] {
+        assert!(world.by(taken, job(taken)).is_err(), "a session does not change hands");
+    }
+    assert!(world.by("0", log_in("0", "bob", None)).is_err());
+}
+
+#[test]
+fn a_login_is_refused_if_it_is_unsafe_taken_or_of_no_issuer() {
+    let mut world = world_of(&[]);
+    for (text, why) in [
+        ("jwt github repository_id=1", "needs environment=NAME"),
+        (CI, "is the login of another identity"),
+        ("jwt other sub=a", "there is no issuer other"),
+    ] {
+        let refusal = world.apply(None, trust("new", text)).unwrap_err().to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+}
+
+#[test]
+fn an_issuer_in_use_neither_becomes_another_nor_goes_unasked() {
+    let mut world = world_of(&[]);
+    for action in [
+        set(Issuer { url: corp().url, ..github() }),
+        set(Issuer { kind: IssuerKind::Jwt, ..github() }),
+        set(Issuer { client: None, ..corp() }),
+        unset(github(), false),
+    ] {
+        assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
+    }
+    world.root([set(Issuer { is_private: true, ..github() }), unset(github(), true)]);
+    assert!(world.by("job", job("job")).is_err(), "a login that was on its way");
+}
+
+#[test]
+fn nobody_gets_more_or_for_longer_by_an_issuer_a_login_or_a_token() {
+    let mut world = world_of(&["lead admin shop-*", "temp", "boss admin *"]);
+    world.root([
+        give("temp admin *", Timestamp::from_nanos(HOUR)),
+        give("corp:ops reader *", FOREVER),
+    ]);
+    let other = "jwt github repository_id=2 environment=e";
+    for action in [set(github()), set(corp()), trust("ci", other), token("ci", "t", HOUR)] {
+        let allowed = ["lead", "temp", "boss"].map(|who| world.by(who, action.clone()).is_ok());
+        assert_eq!(allowed, [false, false, true], "{action:?}");
+    }
+    assert!(world.by("lead", unset(corp(), true)).is_err());
+}
+
+#[test]
+fn a_token_holds_from_its_networks_until_it_ends_or_is_removed() {
+    let mut world = world_of(&[]);
+    world.root([token("ci", "short", HOUR / 2), token("ci", "long", 48 * HOUR)]);
+    assert!(world.asked("a", show("a", "guess", "10.0.0.1")).contains("is not known here"));
+    assert!(
+        world.asked("a", show("a", "long", "11.0.0.1")).ends_with("may not be used from 11.0.0.1")
+    );
+    world.root([show("a", "short", "10.0.0.1"), show("b", "long", "10.0.0.1")]);
+    let from =
+        |address: &str| world.rights("b").require_login_from(address.parse().unwrap()).is_ok();
+    assert!(from("10.9.9.9") && !from("11.0.0.1"));
+    assert!(world.apply(None, token("ci", "third", HOUR)).is_err());
+    world.now = Timestamp::from_nanos(HOUR / 2);
+    assert!(
+        !is_in(&world, "a") && world.asked("c", show("c", "short", "10.0.0.1")).contains("expired")
+    );
+    world.root([token("ci", "third", 48 * HOUR)]);
+    assert!(is_in(&world, "b"));
+    world.root([change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("long"))))]);
+    assert!(world.state.policy().session(&key_of("b")).is_none());
+    for (hours, noted) in [(1, 1), (23, 1), (25, 25)] {
+        world.now = Timestamp::from_nanos(hours * HOUR);
+        world.root([show(&hours.to_string(), "third", "10.0.0.1")]);
+        let used_at = world.state.policy().identity("ci").unwrap().tokens[0].used_at;
+        assert_eq!(used_at, Some(Timestamp::from_nanos(noted * HOUR)));
+    }
+}
+
+#[test]
+fn a_token_must_end_and_is_never_a_persons() {
+    let mut world = world_of(&["bob"]);
+    world.root([
+        token("bot", "bot", HOUR),
+        trust("carol", "jwt corp sub=c"),
+        invite("dana", "code"),
+    ]);
+    for action in [
+        token("ci", "t", 0),
+        token("ci", "t", 2 * SECOND + ACCESS_TOKEN_NS_MAX),
+        token("bob", "t", HOUR),
+        token("carol", "t", HOUR),
+        token("dana", "t", HOUR),
+        invite("bot", "other"),
+        trust("bot", "jwt corp sub=b"),
+    ] {
+        assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
+    }
+}
+
+#[test]
+fn a_person_of_a_provider_gets_in_by_an_invitation_or_by_a_group_that_has_a_role() {
+    let mut world = world_of(&[]);
+    let newcomer = |session: &str, group: &str| {
+        enter(session, "jwt corp sub=n", |entry| {
+            (entry.groups, entry.newcomer) =
+                (vec![subject(group)], Some((subject("new"), id_of("new"))));
+        })
+    };
+    world.root([give("corp:Ops developer *", FOREVER), invite("alice", "code")]);
+    assert!(world.by("n", newcomer("n", "corp:ops")).is_err());
+    world.root([newcomer("n", "corp:Ops"), enter("later", "jwt corp sub=n", |_| {})]);
+    assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
+    assert_eq!(world.by("n", secret("a")), Ok(()));
+    assert!(world.by("later", secret("b")).is_err(), "groups are those of the login");
+    let invited = |sub| {
+        enter(sub, &format!("jwt corp sub={sub}"), |it| {
+            it.code = Some(CodeDigest(bytes_of("code")))
+        })
+    };
+    world.root([invited("a")]);
+    assert_eq!(world.rights("a").identity().unwrap().name, subject("alice"));
+    assert!(world.by("thief", invited("thief")).is_err());
+    world.root([unset(corp(), true), set(corp())]);
+    assert!(!is_in(&world, "n") && world.state.policy().told_groups().next().is_none());
+}
+
+#[test]
+fn nobody_is_put_into_a_group_of_a_provider_or_called_like_one() {
+    let mut world = world_of(&["bob"]);
+    for name in ["corp:ops", "later:ops", "github:ops"] {
+        for action in [join(name, "bob"), invite(name, "code"), token(name, "t", HOUR)] {
+            assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
+        }
+        assert_eq!(
+            world.apply(None, give(&format!("{name} reader *"), FOREVER)).is_ok(),
+            name == "corp:ops"
+        );
+    }
+}
+
+#[test]
+fn nothing_that_an_older_manager_cannot_read_is_proposed_to_it() {
+    let told = [
+        give("a:b reader *", FOREVER),
+        take("a:b reader *"),
+        join("a:b", "c"),
+        join("c", "a:b"),
+        invite("a:b", "c"),
+    ];
+    let others = [
+        set(corp()),
+        unset(corp(), true),
+        trust("a", CI),
+        job("a"),
+        token("a", "t", 1),
+        show("a", "t", "::1"),
+    ];
+    for action in
+        told.into_iter().chain(others).chain([Action::Access(Step::Remove(subject("a:b")))])
+    {
+        assert_eq!(since(&action), PIPELINES, "{action:?}");
+    }
+    assert_eq!(since(&log_in("a", "a", None)), PEOPLE);
+}

@@ -1,0 +1,114 @@
+//! Issuers, tokens, and the logins and sessions of programs, in the log and in snapshots.
+
+use pki::jwt::KeySet;
+use pki::public::KeyDigest as SessionKey;
+use pki::url::HttpsUrl;
+use vault_core::access::{
+    self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerKind, IssuerName, JwtEntry,
+    JwtLogin, Login, Names, Network, OidcClient, Policy, Role, Step, SubjectName,
+};
+
+use super::*;
+
+fn issuer() -> Issuer {
+    let zero = "A".repeat(43);
+    let keys = format!(r#"{{"keys":[{{"kty":"EC","crv":"P-256","x":"{zero}","y":"{zero}"}}]}}"#);
+    Issuer {
+        name: IssuerName::parse("corp").unwrap(),
+        kind: IssuerKind::Oidc,
+        url: HttpsUrl::parse("https://id").unwrap(),
+        keys: Some(KeySet::parse(keys.as_bytes()).unwrap().into()),
+        ca: Some("pem".into()),
+        is_private: true,
+        client: Some(OidcClient { id: "c".into(), scopes: "a b".into(), groups_claim: "g".into() }),
+    }
+}
+
+/// The first so many of them make the policy of the snapshot.
+const KEPT: usize = 7;
+
+fn steps() -> [(&'static str, Step); 9] {
+    let [ci, new, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
+    let [first, second, person] = [
+        "github repository_id=1 environment=a",
+        "github repository_id=1 environment=b%20c",
+        "corp sub=s",
+    ]
+    .map(|text| JwtLogin::parse(&format!("jwt {text}")).unwrap());
+    let (id, key) = (ObjectId::from_entropy([7; 17]), |n| SessionKey::from_bytes([n; 32]));
+    let change = |login: &JwtLogin, n| {
+        let (digest, until) = (access::TokenDigest([n; 32]), Timestamp::from_nanos(99));
+        let token = access::Token {
+            digest,
+            until,
+            from: vec![Network::parse("10.0.0.0/8").unwrap()],
+            used_at: None,
+        };
+        let (add_login, add_token) = (Some(Login::Jwt(login.clone())), Some(token));
+        Step::Identity(Box::new(IdentityChange {
+            add_login,
+            add_token,
+            ..IdentityChange::of(ci.clone(), id)
+        }))
+    };
+    let job = JwtEntry {
+        session: key(1),
+        login: second.clone(),
+        groups: Vec::new(),
+        code: None,
+        newcomer: None,
+    };
+    let (groups, code, newcomer) = (vec![ops.clone()], Some(CodeDigest([2; 32])), Some((new, id)));
+    let (token, from) = (access::TokenDigest([2; 32]), [10, 0, 0, 1].into());
+    let removal =
+        IdentityChange { remove_token: Some(token), ..IdentityChange::of(ci.clone(), id) };
+    [
+        ("access-set-issuer", Step::SetIssuer(issuer().into())),
+        (
+            "access-grant-told",
+            Step::Grant(Binding {
+                subject: ops,
+                role: Role::Reader,
+                names: Names::all(),
+                until: FOREVER,
+            }),
+        ),
+        ("access-add-login", change(&first, 1)),
+        ("access-add-login-again", change(&second, 2)),
+        ("access-jwt-login", Step::JwtLogin(Box::new(job))),
+        (
+            "access-oidc-login",
+            Step::JwtLogin(Box::new(JwtEntry {
+                session: key(2),
+                login: person,
+                groups,
+                code,
+                newcomer,
+            })),
+        ),
+        ("access-token-login", Step::TokenLogin { session: key(3), token, from }),
+        ("access-remove-token", Step::Identity(Box::new(removal))),
+        ("access-remove-issuer", Step::RemoveIssuer { name: issuer().name, force: true }),
+    ]
+}
+
+#[test]
+fn every_step_and_its_policy_read_as_they_were_written_and_are_written_as_they_always_were() {
+    let (mut policy, at) = (Policy::empty(), Timestamp::from_nanos(9));
+    for (count, (name, step)) in (1..).zip(steps()) {
+        policy = policy.after(&step, at).unwrap();
+        let command = Command { at, request: None, actor: None, action: Action::Access(step) };
+        let stored = command_to(&command);
+        assert_golden(name, &stored.encode_to_vec());
+        assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
+        let (records, mut restoring) =
+            (|| super::super::access::records_of(&policy), Restoring::default());
+        records().for_each(|record| restore(record, &mut restoring).unwrap());
+        assert_eq!(*restoring.policy(), policy, "{name}");
+        if count == KEPT {
+            let bytes = records()
+                .flat_map(|one| stored::SnapshotRecord { record: Some(one) }.encode_to_vec());
+            assert_golden("snapshot-programs", &bytes.collect::<Vec<_>>());
+        }
+    }
+}
