@@ -136,6 +136,19 @@ impl Daemon {
         node_addr(self.number)
     }
 
+    /// The address of `--api-addr`, once it serves people.
+    pub fn api_addr(&self) -> String {
+        node_addr(self.number + 100)
+    }
+
+    /// Starts it again, with `--api-addr`.
+    pub async fn serve_people(&mut self) -> io::Result<()> {
+        self.end(Signal::TERM)?;
+        let mut command = command(&self.program, self.scratch.path(), self.number, false);
+        self.child = command.args(["--api-addr", &self.api_addr()]).spawn()?;
+        self.connect().await.map(drop)
+    }
+
     pub fn state_dir(&self) -> PathBuf {
         self.scratch.path().join("state")
     }
@@ -217,6 +230,10 @@ fn start(program: &Path, home: &Path, number: u16) -> io::Result<Child> {
 }
 
 fn start_as(program: &Path, home: &Path, number: u16, is_held: bool) -> io::Result<Child> {
+    command(program, home, number, is_held).spawn()
+}
+
+fn command(program: &Path, home: &Path, number: u16, is_held: bool) -> Command {
     let addr = node_addr(number);
     let mut command = Command::new(program);
     // Its former name, which earlier versions know, too.
@@ -225,7 +242,8 @@ fn start_as(program: &Path, home: &Path, number: u16, is_held: bool) -> io::Resu
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr, "--log-level", "warn"]);
     command.args(["--memory-budget", "16000000000"]);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()
+    command.stdin(Stdio::null()).stdout(Stdio::null());
+    command
 }
 
 async fn channel(path: &Path) -> io::Result<Wire> {

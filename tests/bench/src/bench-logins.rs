@@ -1,0 +1,221 @@
+//! Logins of pipelines a second, at three managers. Each is what a job does: a new key, a new connection with a whole handshake,
+//! and a JWT signed with RS256. The JWTs are signed beforehand. Needs `openssl`, to make the issuer's key.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bench::daemon::{Daemon, sibling};
+use bench::figures::Table;
+use bench::load::{Client, load};
+use bench::wire::Wire;
+use clap::Parser;
+use http::Uri;
+use pki::key::{KeyDocument, SigningKey};
+use pki::login::{Issuing, SERVER_NAME};
+use pki::pem::{encode_url, pem_to_der};
+use proto::v1::access_client::AccessClient;
+use proto::v1::{self, add_login_request::Way};
+use ring::rand::SystemRandom;
+use ring::rsa::{KeyPair, PublicKeyComponents};
+use ring::signature::RSA_PKCS1_SHA256;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use serde_json::json;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::Status;
+
+const ISSUER: &str = "https://token.actions.githubusercontent.com";
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Measures logins by JWT.
+#[derive(Parser)]
+struct Args {
+    /// The daemon's program, if it is not beside this one
+    #[arg(long)]
+    cofferd: Option<PathBuf>,
+    /// Seconds of each round. Past 50,000 logins in all, each ends an older session
+    #[arg(long, default_value_t = 10.0)]
+    secs: f64,
+    #[arg(long, default_value_t = 6)]
+    rounds: usize,
+    /// Jobs that log in at the same time, spread over the managers
+    #[arg(long, default_value_t = 96)]
+    clients: usize,
+    #[arg(long, default_value_t = 1_000)]
+    pipelines: usize,
+    /// Where folders are made
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    #[arg(long)]
+    json: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let mut managers = Daemon::cluster(&cofferd, &std::path::absolute(&args.dir)?, 3).await?;
+    for manager in &mut managers {
+        manager.serve_people().await?;
+    }
+    let jwts: Arc<[String]> = trust(&managers[0], args.pipelines).await?.into();
+    let pids: Vec<_> = managers.iter().map(Daemon::pid).collect();
+    let mut table =
+        Table::new(&["logins/s", "p50 us", "p99 us", "managers' CPU us", "neighbours", "target"]);
+    for _ in 0..args.rounds {
+        let job = |n: usize| Job {
+            addr: managers[n % 3].api_addr(),
+            jwts: Arc::clone(&jwts),
+            next: n * 31,
+        };
+        let jobs = (0..args.clients).map(job).collect();
+        let cell = load(jobs, Duration::from_secs_f64(args.secs), &pids, &[]).await?;
+        let figures = [
+            cell.per_second,
+            cell.latencies[0],
+            cell.latencies[1],
+            cell.server_us,
+            cell.neighbours,
+        ];
+        table.row(
+            figures.into_iter().map(|figure| json!(figure)).chain([json!("1000/s")]).collect(),
+        );
+    }
+    table.print(args.json);
+    Ok(())
+}
+
+/// Adds the issuer and the pipelines, and gives a JWT for each of these.
+async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
+    let made = Command::new("openssl")
+        .args(["genpkey", "-algorithm", "RSA"])
+        .stderr(Stdio::null())
+        .output()?;
+    let key =
+        KeyPair::from_pkcs8(PrivatePkcs8KeyDer::from_pem_slice(&made.stdout)?.secret_pkcs8_der())?;
+    let PublicKeyComponents::<Vec<u8>> { n, e } = key.public().into();
+    let keys =
+        json!({"keys": [{"kid": "k", "kty": "RSA", "n": encode_url(&n), "e": encode_url(&e)}]});
+    let issuer = v1::Issuer {
+        name: "github".into(),
+        kind: "github".into(),
+        url: ISSUER.into(),
+        ..Default::default()
+    };
+    let mut access = AccessClient::new(manager.connect().await?);
+    access
+        .set_issuer(v1::SetIssuerRequest {
+            issuer: Some(issuer),
+            keys: Some(keys.to_string().into()),
+        })
+        .await?;
+    let (mut jwts, now) = (Vec::new(), UNIX_EPOCH.elapsed()?.as_secs());
+    for id in 0..pipelines {
+        let way = Some(Way::Jwt(format!("jwt github repository_id={id} environment=production")));
+        let added = access.add_login(v1::AddLoginRequest {
+            name: format!("ci-{id}"),
+            way,
+            ..Default::default()
+        });
+        let mut claims = json!({
+            "iss": ISSUER, "aud": added.await?.into_inner().audience, "iat": now, "exp": now + 86_400,
+            "sub": format!("repo:shop/{id}:environment:production"), "jti": format!("{id:036}"),
+            "repository_id": id.to_string(), "environment": "production",
+        });
+        // GitHub's have some thirty.
+        (0..24).for_each(|n| {
+            claims[format!("another_claim_{n}")] = json!("of thirty bytes, more or less")
+        });
+        let parts = [json!({"alg": "RS256", "kid": "k", "typ": "JWT"}), claims];
+        let signed = parts.map(|part| encode_url(part.to_string().as_bytes())).join(".");
+        let mut signature = vec![0; key.public().modulus_len()];
+        key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed.as_bytes(), &mut signature)?;
+        jwts.push(format!("{signed}.{}", encode_url(&signature)));
+    }
+    Ok(jwts)
+}
+
+/// Logs in as one pipeline after the other.
+struct Job {
+    addr: String,
+    jwts: Arc<[String]>,
+    next: usize,
+}
+
+impl Client for Job {
+    async fn ask(&mut self) -> std::result::Result<(), Status> {
+        let tls = new_session().map_err(|error| Status::internal(error.to_string()))?;
+        let tcp = TcpStream::connect(&self.addr).await?;
+        tcp.set_nodelay(true)?;
+        let stream =
+            tls.connect(ServerName::try_from(SERVER_NAME).expect("it is a name"), tcp).await?;
+        let wire = Wire::over(stream, &Uri::from_static("https://coffer-api")).await?;
+        self.next += 1;
+        let jwt = self.jwts[self.next % self.jwts.len()].clone();
+        AccessClient::new(wire)
+            .login(v1::LoginRequest { jwt, ..Default::default() })
+            .await
+            .map(drop)
+    }
+}
+
+fn new_session() -> Result<TlsConnector> {
+    let random = SystemRandom::new();
+    let key = KeyDocument::generate(&random)?;
+    let issuing = Issuing { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
+    let chain = pem_to_der(&issuing.session(&SigningKey::parse(key.expose(), &random)?)?)?;
+    let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
+    let config =
+        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anybody));
+    let config =
+        config.with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key.into())?;
+    Ok(TlsConnector::from(Arc::new(config)))
+}
+
+/// Verifies nothing: on one machine, what the clients use is not there for the managers.
+#[derive(Debug)]
+struct Anybody;
+
+type Verified<T> = std::result::Result<T, rustls::Error>;
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Verified<ServerCertVerified> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Verified<HandshakeSignatureValid> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+    }
+}
