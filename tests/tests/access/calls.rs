@@ -12,7 +12,8 @@ use tests::{Node, Wire, cluster, wait_for, wait_until};
 use tonic::{Code, Status};
 use vault_core::access::{CALLS, Kind, Role, Verb, Who};
 
-use crate::people::{Person, api_addr, as_root, refused, serving_nodes};
+use crate::issuer::Issuer;
+use crate::people::{Person, api_addr, as_root, refused, serving, serving_nodes, words};
 
 impl Person {
     /// A connection by this person's session, to any manager.
@@ -358,4 +359,40 @@ fn nobody_gets_or_plants_the_answer_of_another_caller_and_reads_are_no_changes()
     wait_until("the read is recorded", || as_root(&node, "audit tail").contains("Secrets/Read"));
     let changes = as_root(&node, "audit tail --changes");
     assert!(!changes.contains("Secrets/Read") && !changes.contains("Access/Login"), "{changes}");
+}
+
+#[test]
+fn neither_a_jwt_that_is_shown_without_end_nor_forged_ones_lock_a_pipeline_out() {
+    let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
+    let _daemon = node.start_cluster();
+    let ([issuer, forger], job) =
+        ([(); 2].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
+    let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
+    node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
+    as_root(&node, "access trust job ci sub=job");
+    let audience = pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
+    let sign = |by: &Issuer, jti: u32| {
+        let claims = serde_json::json!({"iss": issuer.url(), "sub": "job", "jti": jti});
+        by.state().sign(&audience, &claims)
+    };
+    let login = format!("login {} --jwt-file - --name work", as_root(&node, "access login-line"));
+    job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).said();
+    let wire = job.wire(&node);
+    let show = |jwt: &str| {
+        let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
+        ask::<v1::LoginResponse>(&wire, "Access/Login", request).unwrap_err()
+    };
+    let logins_left = || {
+        let own: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
+        own.limits[1].left
+    };
+    for jti in 0..100 {
+        assert_eq!(show(&sign(&forger, jti)).code(), Code::PermissionDenied);
+    }
+    assert!(logins_left() >= 9_999);
+    // The key is a session already, so that these are counted and cost no entry of the log.
+    let stolen = sign(&issuer, 1);
+    assert!((0..2_000).any(|_| show(&stolen).message().starts_with("too many logins")));
+    assert!(logins_left() > 8_000);
+    job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).said();
 }
