@@ -151,8 +151,10 @@ impl<'a> Claims<'a> {
     }
 
     fn list(&self, name: &str) -> &'a [Value] {
-        let found = self.find(name);
-        found.map_or(&[], |one| one.as_array().map_or(std::slice::from_ref(one), Vec::as_slice))
+        match self.find(name) {
+            Some(Value::Array(all)) => all,
+            one => one.map(std::slice::from_ref).unwrap_or_default(),
+        }
     }
 
     fn find(&self, name: &str) -> Option<&'a Value> {

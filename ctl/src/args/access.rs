@@ -1,5 +1,7 @@
 //! What can be typed about people and their rights.
 
+pub(crate) mod trust;
+
 use clap::Args;
 use clap::Subcommand;
 use vault_core::access::Kind;
@@ -15,7 +17,7 @@ use super::RequestCommand;
 use super::duration;
 use super::moment;
 use super::moment::Moment;
-use super::trust::TrustCommand;
+use trust::TrustCommand;
 
 /// Below the list of commands: the whole way for a newcomer.
 pub(super) const GUIDE: &str = "\

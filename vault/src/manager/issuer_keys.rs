@@ -54,7 +54,9 @@ pub(super) struct Answer {
 
 /// For each issuer whose keys were needed. One that is added again begins without any.
 #[derive(Default)]
-pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, (Arc<Issuer>, watch::Sender<Known>)>>);
+pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, KnownOf>>);
+
+type KnownOf = (Arc<Issuer>, watch::Sender<Known>);
 
 #[derive(Default)]
 struct Known {

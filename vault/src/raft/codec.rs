@@ -11,7 +11,6 @@ mod outcome;
 mod root;
 mod service;
 mod token;
-mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

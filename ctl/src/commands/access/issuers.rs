@@ -6,8 +6,8 @@ use pki::jwt::KeySet;
 use vault_core::access::IssuerKind;
 use vault_core::limits::ISSUER_ANSWER_BYTES_MAX;
 
-use crate::args::AddIssuerArgs;
-use crate::args::IssuerCommand;
+use crate::args::trust::AddIssuerArgs;
+use crate::args::trust::IssuerCommand;
 use crate::client::Client;
 use crate::client::Issuer;
 use crate::client::ListedIssuer;

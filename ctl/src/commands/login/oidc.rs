@@ -196,15 +196,17 @@ mod tests {
     async fn neither_a_silent_connection_nor_another_state_ends_the_wait() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let at = listener.local_addr().unwrap();
+        let visit = async |state: &str| {
+            let (mut stream, mut page) = (TcpStream::connect(at).await.unwrap(), String::new());
+            let request = format!("GET /callback?state={state} HTTP/1.1\r\nHost: h\r\n\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+            stream.read_to_string(&mut page).await.unwrap();
+            page
+        };
         let browsing = async {
             let _silent = TcpStream::connect(at).await.unwrap();
-            for (state, status) in [("forged", "404"), ("own", "200")] {
-                let (mut stream, mut page) = (TcpStream::connect(at).await.unwrap(), String::new());
-                let request = format!("GET /callback?state={state} HTTP/1.1\r\nHost: h\r\n\r\n");
-                stream.write_all(request.as_bytes()).await.unwrap();
-                stream.read_to_string(&mut page).await.unwrap();
-                assert!(page.starts_with(&format!("HTTP/1.1 {status}")), "{page}");
-            }
+            assert!(visit("forged").await.starts_with("HTTP/1.1 404"));
+            assert!(visit("own").await.starts_with("HTTP/1.1 200"));
         };
         assert_eq!(tokio::join!(redirected(&listener, "own"), browsing).0.unwrap(), "state=own");
     }

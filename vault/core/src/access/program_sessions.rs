@@ -21,7 +21,7 @@ pub(super) struct ProgramSessions {
     by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
     by_end: Ends,
     by_identity: OrdMap<SubjectName, Ends>,
-    by_count: OrdSet<(usize, SubjectName)>,
+    counts: OrdSet<(usize, SubjectName)>,
 }
 
 impl ProgramSessions {
@@ -45,7 +45,7 @@ impl ProgramSessions {
         for (_, key) in ended.take(DROPPED_WITH_EACH_LOGIN).copied().collect::<Vec<_>>() {
             self.remove(&key);
         }
-        let most = self.by_count.get_max().filter(|_| self.by_key.len() >= max);
+        let most = self.counts.get_max().filter(|_| self.by_key.len() >= max);
         let oldest = most.and_then(|(_, name)| self.by_identity.get(name)?.get_min());
         if let Some((_, key)) = oldest.copied() {
             self.remove(&key);
@@ -78,10 +78,10 @@ impl ProgramSessions {
 
     fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut Ends) -> T) {
         let mut own = self.by_identity.remove(name).unwrap_or_default();
-        self.by_count.remove(&(own.len(), name.clone()));
+        self.counts.remove(&(own.len(), name.clone()));
         change(&mut own);
         if !own.is_empty() {
-            self.by_count.insert((own.len(), name.clone()));
+            self.counts.insert((own.len(), name.clone()));
             self.by_identity.insert(name.clone(), own);
         }
     }

@@ -15,9 +15,7 @@ use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, SubjectName};
 use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
-use super::step::Step;
 use super::token::{Token, TokenDigest};
-use crate::attribution::Attribution;
 use crate::id::ObjectId;
 use crate::limits::{
     ACCESS_TOKEN_NS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX, IDENTITY_TOKENS_MAX, ISSUERS_MAX,
@@ -226,25 +224,6 @@ impl Policy {
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
             (None, _) => Err(RefusalKind::Denied.because("this login was removed just now")),
         }
-    }
-
-    /// Of a step that logs in: as whom, if as anybody, and by which session.
-    pub(crate) fn attribute_login(&self, step: &Step, now: Timestamp) -> Option<Attribution> {
-        let (name, key, by) = if let Step::Login { session, by, code } = step {
-            let name = self.who_logs_in(*by, *code, now).map(|one| one.name.clone());
-            (name, *session, Voucher::SshKey(*by))
-        } else if let Step::TokenLogin { session, token, from } = step {
-            let name = self.who_has_token(*token, *from, now).map(|(one, _)| one.name.clone());
-            (name, *session, Voucher::Token(*token))
-        } else if let Step::JwtLogin(entry) = step {
-            let name = self.who_enters(entry, now).map(|one| one.name.clone());
-            (name, entry.session, Voucher::Jwt(entry.login.clone()))
-        } else {
-            return None;
-        };
-        let identity = name.map(|name| name.to_string()).unwrap_or_default();
-        let login = Session::new(key, by, now).to_string();
-        Some(Attribution { identity, login, ..Attribution::default() })
     }
 
     pub(super) fn enter(&mut self, entry: &JwtEntry, now: Timestamp) -> Result<(), AccessRefusal> {

@@ -139,7 +139,7 @@ impl State {
         let detail =
             if let Action::Access(step) = action { step.to_string() } else { String::new() };
         if let Action::Access(step) = action
-            && let Some(login) = self.policy.attribute_login(step, now)
+            && let Some(login) = Attribution::of_login(&self.policy, step, now)
         {
             return Some(Attribution { detail, ..login });
         }

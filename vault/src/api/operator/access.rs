@@ -61,7 +61,7 @@ impl Access for Daemon {
         request: Request<v1::LoginRequest>,
     ) -> Result<Response<v1::LoginResponse>, Status> {
         let (context, manager) = (request_context(&request, &[])?, self.manager()?);
-        Box::pin(login::log_in(&manager, context, request.into_inner())).await.map(Response::new)
+        login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
     }
 
     async fn logout(&self, request: Request<v1::LogoutRequest>) -> Changed {
@@ -293,7 +293,7 @@ impl Access for Daemon {
     async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> Changed {
         let context = request_context(&request, &[])?;
         let v1::RemoveIssuerRequest { name, force } = request.into_inner();
-        let name = trust::issuer_name_from(&name)?;
+        let name = subjects::issuer_name_from(&name)?;
         self.change_access(context, Step::RemoveIssuer { name, force }).await
     }
 

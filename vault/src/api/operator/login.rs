@@ -17,8 +17,7 @@ use vault_core::limits::CHALLENGE_SECS;
 use vault_core::state::State;
 use zeroize::Zeroizing;
 
-use super::subjects::{invalid, name_from};
-use super::trust::issuer_name_from;
+use super::subjects::{invalid, issuer_name_from, name_from};
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
 use crate::manager::{Manager, RequestContext};
@@ -56,7 +55,7 @@ pub(super) async fn log_in(
     request: v1::LoginRequest,
 ) -> Result<v1::LoginResponse, Status> {
     let key = key_of(&context)?;
-    let index = make_session(manager, context, key, request).await?;
+    let index = Box::pin(make_session(manager, context, key, request)).await?;
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
@@ -96,7 +95,8 @@ async fn make_session(
             ObjectId::from_entropy(entropy::random()),
         );
         let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
-        return Ok(manager.log_in_by_jwt(context, (&jwt, provider.as_ref()), &request).await?);
+        let entering = manager.log_in_by_jwt(context, (&jwt, provider.as_ref()), &request);
+        return Ok(Box::pin(entering).await?);
     }
     if !is_fresh(&request.challenge, &key, clock::now().secs()) {
         return Err(Status::permission_denied(

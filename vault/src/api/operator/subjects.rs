@@ -6,15 +6,14 @@ use pki::ssh::Fingerprint;
 use proto::v1;
 use tonic::Status;
 use vault_core::access::{
-    Binding, FOREVER, IdentityChange, JwtLogin, Kind, Login, Names, Need, Rights, Role,
-    SubjectName, TokenDigest, Verb,
+    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, Need, Rights, Role,
+    SubjectName, Token, TokenDigest, Verb,
 };
 use vault_core::id::{NodeId, ObjectId};
 use vault_core::limits::GROUP_CHANGE_MAX;
 use vault_core::state::State;
 use vault_core::time::Timestamp;
 
-use super::trust::token_to;
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
 use crate::os::entropy;
@@ -27,8 +26,21 @@ pub(super) fn name_from(text: &str) -> Result<SubjectName, Status> {
     SubjectName::parse(text).map_err(invalid)
 }
 
+pub(super) fn issuer_name_from(text: &str) -> Result<IssuerName, Status> {
+    IssuerName::parse(text).map_err(invalid)
+}
+
 pub(super) fn change_of(name: &str) -> Result<IdentityChange, Status> {
     Ok(IdentityChange::of(name_from(name)?, ObjectId::from_entropy(entropy::random())))
+}
+
+pub(super) fn token_to(token: &Token) -> v1::AccessToken {
+    v1::AccessToken {
+        id: token.digest.to_string(),
+        until: nanos(token.until),
+        from: token.from.iter().map(ToString::to_string).collect(),
+        used_at: token.used_at.map_or(0, nanos),
+    }
 }
 
 /// A token of an identity, by its ID.

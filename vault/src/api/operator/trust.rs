@@ -9,8 +9,8 @@ use proto::v1;
 use proto::v1::add_login_request::Way;
 use tonic::Status;
 use vault_core::access::{
-    IdentityChange, Issuer, IssuerKind, IssuerName, JwtLogin, Login, Network, OidcClient, Policy,
-    Step, Token, TokenDigest,
+    IdentityChange, Issuer, IssuerKind, JwtLogin, Login, Network, OidcClient, Policy, Step, Token,
+    TokenDigest,
 };
 use vault_core::command::Action;
 use vault_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
@@ -18,15 +18,10 @@ use vault_core::time::Timestamp;
 use zeroize::Zeroizing;
 
 use super::login;
-use super::subjects::{binding_from, change_of, end_from, invalid};
-use crate::api::convert::nanos;
+use super::subjects::{binding_from, change_of, end_from, invalid, issuer_name_from, token_to};
 use crate::manager::{Manager, RequestContext};
 use crate::os::entropy;
 use crate::tls::to_issuer;
-
-pub(super) fn issuer_name_from(text: &str) -> Result<IssuerName, Status> {
-    IssuerName::parse(text).map_err(invalid)
-}
 
 pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
     let v1::SetIssuerRequest { issuer, keys } = request;
@@ -96,15 +91,6 @@ pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status
     })
 }
 
-pub(super) fn token_to(token: &Token) -> v1::AccessToken {
-    v1::AccessToken {
-        id: token.digest.to_string(),
-        until: nanos(token.until),
-        from: token.from.iter().map(ToString::to_string).collect(),
-        used_at: token.used_at.map_or(0, nanos),
-    }
-}
-
 fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, Token), Status> {
     let mut random = Zeroizing::new([0; ENTROPY_BYTES]);
     entropy::fill(random.as_mut());
@@ -127,10 +113,10 @@ pub(super) async fn add_login(
     let mut secret = None;
     match way.ok_or_else(|| invalid("expected a login by JWT, or a token"))? {
         Way::Jwt(text) => {
-            change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?))
+            change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?));
         }
         Way::Token(wanted) => {
-            (secret, change.add_token) = Some(new_token(&wanted, manager.now())?).unzip()
+            (secret, change.add_token) = Some(new_token(&wanted, manager.now())?).unzip();
         }
     }
     let token = change.add_token.as_ref().map(token_to);

@@ -1,6 +1,7 @@
 //! Identities, groups and bindings, and the steps that change them.
 
 mod requests;
+mod trust;
 
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
@@ -19,7 +20,8 @@ use vault_core::time::Timestamp;
 pub(super) use requests::request_from;
 
 use super::common::{sealed_from, sealed_to};
-use super::{CodecError, needed, trust};
+use super::{CodecError, needed};
+pub(super) use trust::{issuer_from, restore_session};
 
 /// A policy in a snapshot: nothing if it is the one that older snapshots mean.
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
@@ -115,7 +117,7 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             code: code(one.code)?,
         },
         Stored::Logout(key) => Step::Logout(key_from(&key)?),
-        Stored::SetIssuer(issuer) => Step::SetIssuer(trust::issuer_from(issuer)?),
+        Stored::SetIssuer(issuer) => Step::SetIssuer(issuer_from(issuer)?),
         Stored::RemoveIssuer(one) => {
             Step::RemoveIssuer { name: trust::name_from(&one.name)?, force: one.force }
         }
@@ -209,7 +211,7 @@ pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, Code
 }
 
 /// A login by JWT may be long, and have thousands of sessions: they name it by its place.
-pub(super) fn session_to(identity: &Identity, session: &Session) -> stored::Session {
+fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
     let groups = session.groups.iter().map(ToString::to_string).collect();
     let mut stored = stored::Session { key, until, groups, ..stored::Session::default() };
@@ -221,16 +223,13 @@ pub(super) fn session_to(identity: &Identity, session: &Session) -> stored::Sess
             stored.jwt = place(identity.logins.iter().position(is_it));
         }
         Voucher::Token(by) => {
-            stored.token = place(identity.tokens.iter().position(|one| one.digest == *by))
+            stored.token = place(identity.tokens.iter().position(|one| one.digest == *by));
         }
     }
     stored
 }
 
-pub(super) fn session_from(
-    identity: &Identity,
-    session: &stored::Session,
-) -> Result<Session, CodecError> {
+fn session_from(identity: &Identity, session: &stored::Session) -> Result<Session, CodecError> {
     let place = |at: u32| usize::try_from(at).unwrap_or(usize::MAX);
     let login = session.jwt.and_then(|at| identity.logins.iter().nth(place(at)));
     let by = match (login, session.token.and_then(|at| identity.tokens.get(place(at)))) {
@@ -311,9 +310,7 @@ pub(super) fn subject_from(name: &str) -> Result<SubjectName, CodecError> {
     SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
 }
 
-pub(super) fn subjects_from<T: FromIterator<SubjectName>>(
-    names: &[String],
-) -> Result<T, CodecError> {
+fn subjects_from<T: FromIterator<SubjectName>>(names: &[String]) -> Result<T, CodecError> {
     names.iter().map(|name| subject_from(name)).collect()
 }
 
@@ -321,7 +318,7 @@ pub(super) fn key_from(bytes: &[u8]) -> Result<KeyDigest, CodecError> {
     digest(bytes).map(KeyDigest::from_bytes)
 }
 
-pub(super) fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
+fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
     bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })
 }
 

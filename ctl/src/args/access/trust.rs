@@ -12,8 +12,8 @@ use vault_core::access::Network;
 use vault_core::access::Role;
 use vault_core::access::SubjectName;
 
-use super::ListArgs;
-use super::access::EndArgs;
+use super::EndArgs;
+use crate::args::ListArgs;
 
 const TRUST_HELP: &str = "\
 The job needs no stored secret: it shows the JWT that its CI service or its cluster gives it. This

@@ -13,8 +13,8 @@ use vault_core::access::{
 use vault_core::id::ObjectId;
 use vault_core::time::Timestamp;
 
-use super::access::{digest, key_from, session_from, session_to, subject_from, subjects_from};
-use super::{CodecError, needed};
+use super::{digest, key_from, session_from, session_to, subject_from, subjects_from};
+use crate::raft::codec::{CodecError, needed};
 
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let sessions = policy.program_sessions().map(|(identity, session)| {
@@ -26,7 +26,7 @@ pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     policy.issuers().map(|issuer| Record::Issuer(issuer_to(issuer))).chain(sessions)
 }
 
-pub(super) fn restore_session(
+pub(crate) fn restore_session(
     policy: &mut Policy,
     stored: stored::ProgramSession,
 ) -> Result<(), CodecError> {
@@ -50,7 +50,7 @@ pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
     }
 }
 
-pub(super) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecError> {
+pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecError> {
     let client =
         |stored::OidcClient { id, scopes, groups_claim }| OidcClient { id, scopes, groups_claim };
     let keys = issuer.keys.map(|keys| KeySet::parse(keys.as_bytes()).map(Arc::new));
