@@ -2,6 +2,7 @@
 
 mod access;
 mod amount;
+mod audit;
 mod backup;
 mod ca;
 mod container;
@@ -54,6 +55,9 @@ pub(crate) use access::trust;
 pub(crate) use amount::parse_bytes;
 pub(crate) use amount::parse_cpus;
 pub(crate) use amount::parse_share;
+pub(crate) use audit::AuditArgs;
+pub(crate) use audit::AuditCommand;
+pub(crate) use audit::QueryArgs;
 pub(crate) use backup::BackupCommand;
 pub(crate) use backup::BackupKeyArgs;
 pub(crate) use backup::SaveBackupArgs;
@@ -96,10 +100,8 @@ pub(crate) use stack::ComposeArgs;
 pub(crate) use stack::DeployArgs;
 pub(crate) use stack::Prune;
 pub(crate) use stack::StackCommand;
-pub(crate) use stream::AuditCommand;
 pub(crate) use stream::EventsArgs;
 pub(crate) use stream::Since;
-pub(crate) use stream::TailArgs;
 pub(crate) use token::CreateTokenArgs;
 pub(crate) use token::JoinTokenArgs;
 pub(crate) use token::TokenCommand;
@@ -182,8 +184,7 @@ pub(crate) enum Command {
     /// Show what happens to secrets, configs, services, nodes and the swarm, as it happens
     Events(EventsArgs),
     /// Show who did what, and verify the audit log
-    #[command(subcommand)]
-    Audit(AuditCommand),
+    Audit(Box<AuditArgs>),
     /// Save the cluster to an encrypted file, check it, and restore from it
     #[command(subcommand)]
     Backup(BackupCommand),

@@ -4,6 +4,7 @@
 //! One connection over the daemon's Unix socket, or by TLS to a manager of a context; every call has a deadline.
 
 mod access;
+pub(crate) mod audit;
 mod backup;
 mod certificates;
 mod convert;
@@ -30,7 +31,6 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use pki::token::RootDigest;
 use proto::v1;
-use proto::v1::audit_client::AuditClient;
 use proto::v1::swarm_client::SwarmClient;
 use tokio::io::AsyncRead;
 use tokio::io::AsyncWrite;
@@ -55,7 +55,6 @@ use crate::human::os_error;
 use crate::limits::CALL_DEADLINE;
 use crate::limits::JOIN_DEADLINE;
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::limits::VERIFY_DEADLINE;
 use crate::objects::Initialized;
 use crate::objects::JoinTokens;
 use crate::objects::KeyStatus;
@@ -86,7 +85,6 @@ pub(crate) use proto::v1::BackupState;
 pub(crate) use proto::v1::ControllerState;
 pub(crate) use proto::v1::ManagerState;
 pub(crate) use proto::v1::StatusResponse;
-pub(crate) use proto::v1::VerifyAuditResponse;
 pub(crate) use proto::v1::Warning;
 pub(crate) use reading::ReadSecret;
 pub(crate) use services::LogLines;
@@ -306,13 +304,6 @@ impl Client {
         let mut swarm = self.swarm();
         self.ask_within(JOIN_DEADLINE, swarm.unlock(request)).await?;
         Ok(())
-    }
-
-    /// Has the daemon read all its records.
-    pub(crate) async fn verify_audit(&self, opens: bool) -> Result<VerifyAuditResponse, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
-        let call = audit.verify(v1::VerifyAuditRequest { opens });
-        self.ask_within(VERIFY_DEADLINE, call).await
     }
 }
 

@@ -31,7 +31,6 @@ mod token;
 pub(crate) mod versioned;
 mod volume;
 
-use crate::args::AuditCommand;
 use crate::args::BackupCommand;
 use crate::args::Command;
 use crate::args::JoinTokenArgs;
@@ -75,13 +74,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
         Command::Ticket { .. } => Err(Failure::new(NO_TICKETS)),
         Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
-        Command::Audit(AuditCommand::Tail { tail, changes }) => {
-            out::while_read(Box::pin(audit::tail(&host()?, &tail, changes))).await
-        }
-        Command::Audit(AuditCommand::Verify { opens }) => audit::verify(&host()?, opens).await,
-        Command::Audit(AuditCommand::Opens(args)) => {
-            out::while_read(Box::pin(audit::opens(&host()?, &args))).await
-        }
+        Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
         // It asks no daemon, so that any context will do.
         Command::Backup(command @ BackupCommand::Keygen { .. }) => {
             backup::run(&choice.socket()?, command).await

@@ -20,6 +20,7 @@ pub mod client;
 pub mod crl;
 pub mod cross;
 pub mod csr;
+pub mod ed25519;
 pub mod external;
 pub mod identity;
 pub mod import;

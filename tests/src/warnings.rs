@@ -77,6 +77,16 @@ pub const WARNINGS: &[Warning] = &[
         &["CofferMemoryNearlyFull"],
         BUDGET,
     ),
+    other(
+        "the audit log '{log}' of manager {name} {loss}",
+        &[],
+        "what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the_others",
+    ),
+    other(
+        "the audit {sink} of manager {name} is incomplete",
+        &[],
+        "a_sink_that_cannot_be_written_is_told_of_and_catches_up",
+    ),
     other("no backups are scheduled", &[], ALONE),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),

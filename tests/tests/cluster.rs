@@ -1,6 +1,8 @@
 //! Several managers as real processes: joining, any manager takes any request, managers that are killed,
 //! stopped, demoted, away, and keys that change meanwhile.
 
+#[path = "cluster/audit.rs"]
+mod audit;
 #[path = "cluster/away.rs"]
 mod away;
 #[path = "cluster/comeback.rs"]

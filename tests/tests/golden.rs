@@ -66,7 +66,13 @@ fn a_state_directory_of_format_1_is_read_whole() {
     runtime.block_on(async {
         let space = Space::watch(state_dir.folder().to_owned()).unwrap();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
-        let limits = Limits { memory_budget: u64::MAX, space, log, meters: Arc::default() };
+        let limits = Limits {
+            memory_budget: u64::MAX,
+            space,
+            log,
+            meters: Arc::default(),
+            audit: vault::audit::Settings::default(),
+        };
         let manager = Manager::open(state_dir.folder(), limits).await.unwrap().unwrap();
         manager.consensus().lead().await.unwrap();
         assert_eq!(
@@ -90,7 +96,8 @@ fn a_state_directory_of_format_1_is_read_whole() {
         assert_eq!(view.state.nodes().count(), 1);
         assert_eq!(view.state.epoch().0, 2, "the data key was rotated once");
         assert!(view.state.requests().iter().count() > 0, "answers are remembered");
-        let (first, last) = manager.audit().verify(&|| true).unwrap();
+        let chain = manager.check_audit(&[0], &|| true).unwrap()[0].chain;
+        let (first, last) = (chain.first, chain.head.number);
         assert!(first == 1 && last > 10, "audit records {first} to {last}");
         manager.consensus().stop().await;
     });

@@ -6,14 +6,18 @@ use std::path::PathBuf;
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
 use rustls::pki_types::ServerName;
+use vault_core::audit::DAY_SECS;
 use vault_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN};
 
 use crate::api::remote::TlsFiles;
+use crate::audit::{self, Sink};
 use crate::manager::client_certificates::ApiPort;
 use crate::metrics;
 
 /// Where a Docker Engine serves if nothing else is said.
 pub(crate) const DOCKER_SOCKET: &str = "/run/docker.sock";
+
+const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
 /// How the log is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -53,6 +57,7 @@ pub enum LogLevel {
     version,
     after_help = "Example:\n  cofferd --state-dir /var/lib/coffer --run-dir /run/coffer"
 )]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Args {
     /// Where this node keeps its keys and its log. Made if it is not there; must be closed to others
     #[arg(long, env = "COFFERD_STATE_DIR", value_name = "DIR", default_value = "/var/lib/coffer")]
@@ -90,6 +95,22 @@ pub struct Args {
     /// Bytes of one file of the log, 65536 to 1073741824. Smaller ones spare a small disk and cost speed
     #[arg(long, env = "COFFERD_LOG_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 33_554_432, value_parser = clap::value_parser!(u64).range(65_536..=1_073_741_824))]
     pub log_segment_bytes: u64,
+
+    /// How long audit records are kept, in days. Give every manager the same
+    #[arg(long, env = "COFFERD_AUDIT_KEEP_DAYS", value_name = "DAYS", default_value_t = audit::KEEP_DAYS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=36_500))]
+    pub audit_keep_days: u64,
+
+    /// Bytes that audit records of changes may take, from 16777216. Reads and logins may take as many, other calls a quarter
+    #[arg(long, env = "COFFERD_AUDIT_MAX_BYTES", value_name = "BYTES", default_value_t = audit::MAX_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(16_777_216..))]
+    pub audit_max_bytes: u64,
+
+    /// Copy a manager's audit records to this file, as lines of JSON
+    #[arg(long, env = "COFFERD_AUDIT_FILE", value_name = "FILE")]
+    pub audit_file: Option<PathBuf>,
+
+    /// Copy them to systemd's journal, as coffer-audit
+    #[arg(long, env = "COFFERD_AUDIT_JOURNAL", value_parser = FalseyValueParser::new())]
+    pub audit_journal: bool,
 
     /// Serve health, readiness and metrics here, over plain HTTP: a loopback address. Not served if not given
     #[arg(long, env = "COFFERD_METRICS_ADDR", value_name = "IP:PORT", value_parser = metrics::parse_addr)]
@@ -169,6 +190,17 @@ impl Args {
 }
 
 impl Args {
+    /// What the audit keeps, and where copies go.
+    pub(crate) fn audit(&self) -> audit::Settings {
+        let journal = self.audit_journal.then(|| Sink::Journal(JOURNAL_SOCKET.into()));
+        let sinks = self.audit_file.clone().map(Sink::File).into_iter().chain(journal).collect();
+        audit::Settings {
+            keep_secs: self.audit_keep_days * DAY_SECS,
+            max_bytes: self.audit_max_bytes,
+            sinks,
+        }
+    }
+
     /// Where people on other machines are served, and with which files.
     pub(crate) fn api(&self) -> Option<(ApiPort, Option<TlsFiles>)> {
         let files = || {

@@ -1,18 +1,20 @@
-//! The audit: one record for every call. Who, which call, which objects, with what outcome.
+//! The audit: a record of every call. Who, which call, which objects, with what outcome.
 //!
-//! A call that went through the log is recorded when its entry is applied: its record is as safe as the
-//! entry itself. Others (reads, and what was refused before) are written together, at most `GATHER` or
-//! `GATHER_RECORDS` later. Values never come here; names only in bindings, and in rights that were missing.
+//! A call that went through the log is recorded when its entry is applied: its record is as safe as the entry itself. Others are
+//! written together, a second later at most. Values never come here.
 //!
-//! What one caller reads, or asks for and is refused, takes few records, however often: see `aggregate`.
-//!
-//! The files are a log of their own, in the form of `disk::log`: sealed, chained, rotated by size.
+//! Records go into three chains (`chain`), so that a flood of one kind pushes out none of another. What one caller asks for again
+//! and again takes few records (`aggregate`). All reading is by pages from the disk, also that of followers and of sinks.
 
 mod aggregate;
+mod chain;
+mod filter;
 mod keeper;
 mod record;
 mod refusal;
 pub mod secret_access;
+mod sink;
+mod summary;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,50 +24,52 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use pki::issued::Record as Issued;
-use tokio::sync::watch;
 use vault_core::access::Caller;
-use vault_core::attribution::{Attribution, Note};
+use vault_core::attribution::Note;
+use vault_core::audit::{DAY_SECS, Log, SinkFacts};
 use vault_core::command::{Actor, Outcome};
-use vault_core::id::ObjectId;
 use vault_core::places::LimitKey;
-use vault_core::request::RequestId;
-use vault_core::time::Timestamp;
 
-use crate::os::counted_as;
-use crate::os::entropy;
-use crate::os::simulation;
+use crate::os::{counted_as, simulation};
 use crate::storage::folder::Folder;
-use crate::storage::log::{self, Chance, Fault, LogError, LogKey, LogReader, Position, Renewal};
+use crate::storage::log::{self, Fault, LogError, LogKey, MarkFile};
 use crate::storage::watch::Pulse;
 
-use keeper::{Keeper, Tail, Waiting};
-pub use record::Record;
+pub use chain::Chain;
+pub use filter::{Filter, OPEN_CALL, Page, Span};
+use keeper::{Keeper, Waiting};
+pub use record::{Record, Removed};
 pub(crate) use refusal::code_of;
+pub use sink::Sink;
 
-/// Bytes of one file.
-const FILE_BYTES: u64 = 8 << 20;
+/// How long records are kept, unless the daemon is told otherwise.
+pub const KEEP_DAYS_DEFAULT: u64 = 365;
+/// Bytes that changes may take, and reads as many: some five million records each, or 250,000 that come one by one.
+pub const MAX_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// A command that was applied for somebody.
-pub struct Written {
-    pub index: u64,
-    pub at: Timestamp,
-    pub request: Option<RequestId>,
-    pub actor: Actor,
-    pub attribution: Option<Attribution>,
-    pub touched: Vec<ObjectId>,
-    /// The certificates that it gave out.
-    pub issued: Vec<Arc<Issued>>,
+/// What is kept, and where copies go.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub keep_secs: u64,
+    pub max_bytes: u64,
+    pub sinks: Vec<Sink>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            keep_secs: KEEP_DAYS_DEFAULT * DAY_SECS,
+            max_bytes: MAX_BYTES_DEFAULT,
+            sinks: Vec::new(),
+        }
+    }
 }
 
 /// A call that did not go through the log.
 pub struct Called {
-    pub at: Timestamp,
-    pub actor: Actor,
-    pub attribution: Option<Attribution>,
+    pub record: Record,
     /// Whom it is counted for. Past a number within a moment their calls are recorded together.
     pub key: Option<LimitKey>,
-    pub touched: Vec<ObjectId>,
-    pub outcome: u32,
 }
 
 /// What a call leaves for its record while it is answered.
@@ -83,13 +87,12 @@ pub struct Audit(Option<Arc<Shared>>);
 struct Shared {
     waiting: Arc<Waiting>,
     thread: Option<JoinHandle<()>>,
-    /// Log entries up to this index are recorded already.
-    exported: u64,
-    pulse: Pulse,
-    renewal: Renewal,
-    reader: LogReader,
+    chains: [Arc<Chain>; 3],
+    /// For each chain: log entries up to this index are recorded already.
+    exported: [u64; 3],
     folder: Arc<dyn Folder>,
-    key: LogKey,
+    settings: Settings,
+    sinks: Mutex<sink::Sinks>,
 }
 
 impl Drop for Shared {
@@ -109,90 +112,107 @@ impl Audit {
         Self(None)
     }
 
-    /// Opens the files in a folder and starts the writer.
+    /// Reads the files in a folder and starts the writer. Changes are in the folder itself, where all records once were.
     pub fn open(
         place: log::Place,
-        key: LogKey,
-        fault: Box<dyn FnOnce(Fault) + Send>,
+        key: &LogKey,
+        settings: Settings,
+        fault: fn(&Fault),
     ) -> Result<Self, LogError> {
         if simulation::simulation().is_some() {
             // Its writer is a thread, and what it keeps is not what a simulation is about.
             return Ok(Self::none());
         }
-        let options =
-            log::Options { segment_bytes: FILE_BYTES, batch_bytes: 1 << 20, keep_bytes: 0 };
-        let chance = Chance { entropy: Box::new(entropy::random::<32>), fault };
-        let mut tail = Tail::default();
-        let mut exported = 0;
-        // One at a time: a full audit is larger than all else that is read at a start.
-        let mut visit = |position, bytes: &[u8]| {
-            // A record of a newer version is kept and counted, and not shown.
-            let Some(record) = Record::decode(number_at(position), bytes) else { return };
-            exported = exported.max(record.index);
-            tail.push(record);
-        };
+        let failed = |call| move |source| LogError::Io { call, file: "audit".into(), source };
         let folder = Arc::clone(&place.folder);
-        let opened = log::open_with(place, key.clone(), options, chance, &mut visit);
-        let (recovered, writer) = opened?;
-        let last = recovered.entries.back().map(|(position, _)| *position);
-        let last = last.or(recovered.purged).map_or(0, number_at);
-        let (pulse, renewal, reader) = (writer.pulse(), writer.renewal(), writer.reader());
-        let waiting = Arc::new(Waiting::new(last, tail));
-        let keeper = Keeper { writer, waiting: Arc::clone(&waiting) };
-        let run = move || keeper.run();
-        let spawned = std::thread::Builder::new().name("audit".into()).spawn(run);
-        let thread = spawned.map_err(|source| LogError::Io {
-            call: "starting the writer of",
-            file: "audit".into(),
-            source,
-        })?;
-        let thread = Some(thread);
-        let shared = Shared { waiting, thread, exported, pulse, renewal, reader, folder, key };
-        Ok(Self(Some(Arc::new(shared))))
+        let mut exported = [0; 3];
+        let mut note = |record: &Record| {
+            let own =
+                Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
+            own.for_each(|(_, index)| *index = record.index.max(*index));
+        };
+        let changes = Chain::open(place, key.clone(), fault, &mut note)?;
+        let mut beside = |log: Log| {
+            let mark =
+                MarkFile { folder: Arc::clone(&folder), name: format!("{}.mark", log.name()) };
+            let place =
+                log::Place { folder: folder.folder(log.name()).map_err(failed("opening"))?, mark };
+            let context = [&key.context, log.name().as_bytes()].concat();
+            Chain::open(place, LogKey { context, ..key.clone() }, fault, &mut note)
+        };
+        let writers = [changes, beside(Log::Reads)?, beside(Log::Calls)?];
+        let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
+        let waiting = Arc::new(Waiting::default());
+        let keeper = Keeper { writers, waiting: Arc::clone(&waiting), settings: settings.clone() };
+        let spawned = std::thread::Builder::new().name("audit".into()).spawn(move || keeper.run());
+        let (thread, sinks) =
+            (Some(spawned.map_err(failed("starting the writer of"))?), Mutex::default());
+        Ok(Self(Some(Arc::new(Shared {
+            waiting,
+            thread,
+            chains,
+            exported,
+            folder,
+            settings,
+            sinks,
+        }))))
     }
 
-    /// Whether its writer is at the disk.
-    pub fn pulse(&self) -> Option<Pulse> {
-        self.0.as_ref().map(|shared| shared.pulse.clone())
+    /// Begins to copy records to the sinks of its settings.
+    pub fn start_sinks(&self) -> io::Result<()> {
+        let Some(shared) = &self.0 else { return Ok(()) };
+        *shared.sinks.lock() = sink::start(shared)?;
+        Ok(())
+    }
+
+    /// How each sink does.
+    pub fn sinks(&self) -> Vec<SinkFacts> {
+        let Some(shared) = &self.0 else { return Vec::new() };
+        shared.sinks.lock().all.iter().map(|sink| sink.facts(&shared.chains)).collect()
+    }
+
+    /// Has every sink write a checkpoint. One that is behind gets the newest alone.
+    pub fn tell_sinks(&self, checkpoint: &str) {
+        let Some(shared) = &self.0 else { return };
+        shared.sinks.lock().all.iter().for_each(|sink| sink.tell(checkpoint));
+    }
+
+    /// How long records are kept.
+    pub fn keep_secs(&self) -> u64 {
+        self.0.as_ref().map_or(0, |shared| shared.settings.keep_secs)
+    }
+
+    /// One of its chains, for reading.
+    pub fn chain(&self, log: Log) -> Option<&Chain> {
+        Some(log.of(&self.0.as_ref()?.chains).as_ref())
+    }
+
+    fn chains(&self) -> impl Iterator<Item = &Arc<Chain>> {
+        self.0.iter().flat_map(|shared| &shared.chains)
+    }
+
+    /// Whether its writers are at the disk.
+    pub fn pulses(&self) -> Vec<(&'static str, Pulse)> {
+        let pulses = self.chains().map(|chain| chain.pulse.clone());
+        ["audit", "audit/reads", "audit/calls"].into_iter().zip(pulses).collect()
     }
 
     /// What comes next stands under the newest disk key.
     pub fn renew(&self) {
-        if let Some(shared) = &self.0 {
-            shared.renewal.order();
-        }
+        self.chains().for_each(|chain| chain.renewal.order());
     }
 
     /// The oldest disk key that any of its files is under.
     pub fn oldest_disk_key(&self) -> Option<usize> {
-        self.0.as_ref()?.reader.oldest_generation()
+        self.chains().filter_map(|chain| chain.oldest_disk_key()).min()
     }
 
     /// Records applied commands, each once: entries that are applied again after a restart are known.
-    /// Those of one round come together.
-    pub fn written(&self, written: Vec<(Written, u32)>) {
+    pub fn written(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
-        let fresh = written.into_iter().filter(|(written, _)| written.index > shared.exported);
-        let record = |(written, outcome): (Written, u32)| {
-            let Written { index, at, request, actor, attribution, touched, issued } = written;
-            let request = request.map(|RequestId(id)| id);
-            let (number, times, attribution) = (0, 1, attribution.map(Box::new));
-            let key = if outcome == 0 { None } else { counted_for(&actor) };
-            let record = Record {
-                number,
-                at,
-                actor,
-                attribution,
-                touched,
-                outcome,
-                request,
-                index,
-                issued,
-                times,
-            };
-            (key, record.cut())
-        };
-        Self::push(shared, fresh.map(record));
+        let fresh = records.into_iter().filter(|one| one.index > *one.log().of(&shared.exported));
+        let key = |record: &Record| counted_for(&record.actor).filter(|_| record.outcome != 0);
+        shared.push(fresh.map(|record| Called { key: key(&record), record }));
     }
 
     /// The code that the audit keeps of an outcome.
@@ -207,45 +227,19 @@ impl Audit {
 
     /// Records a call that did not go through the log.
     pub fn called(&self, called: Called) {
-        let Some(shared) = &self.0 else { return };
-        let Called { at, actor, attribution, key, touched, outcome } = called;
-        let (request, index, issued) = (None, 0, Vec::new());
-        let (number, times, attribution) = (0, 1, attribution.map(Box::new));
-        let record = Record {
-            number,
-            at,
-            actor,
-            attribution,
-            touched,
-            outcome,
-            request,
-            index,
-            issued,
-            times,
-        };
-        Self::push(shared, [(key, record.cut())]);
+        if let Some(shared) = &self.0 {
+            shared.push([called]);
+        }
     }
 
     /// Returns once everything recorded so far is on the disk.
     pub fn flush(&self) -> io::Result<()> {
-        let Some(shared) = &self.0 else { return Ok(()) };
-        shared.waiting.flush()
+        self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(true))
     }
 
-    /// What may wait is bounded: past it the caller waits, and nothing is lost.
-    fn push(shared: &Shared, records: impl IntoIterator<Item = (Option<LimitKey>, Record)>) {
-        if shared.waiting.push(records).is_err() {
-            crate::os::fail_stop::after_audit_ended();
-        }
-    }
-
-    /// Reads all files and checks their chain. Returns the numbers of the first and the last record.
-    /// Stops soon once nobody wants it.
-    pub fn verify(&self, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), LogError> {
-        let Some(shared) = &self.0 else { return Ok((0, 0)) };
-        let recovered = log::verify(shared.folder.as_ref(), &shared.key, is_wanted)?;
-        let first = recovered.first.map_or(0, |index| index + 1);
-        Ok((first, recovered.entries.back().map_or(0, |(position, _)| number_at(*position))))
+    /// The same for a reader, but counts that are held back stay so: nobody gets more records by asking.
+    pub fn sync(&self) -> io::Result<()> {
+        self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(false))
     }
 
     /// The certificates that calls gave out, by number, as far as its files go back. Stops soon once nobody wants it.
@@ -254,38 +248,22 @@ impl Audit {
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<BTreeMap<u64, Arc<Issued>>, LogError> {
         let mut issued = BTreeMap::new();
-        let Some(shared) = &self.0 else { return Ok(issued) };
-        let mut visit = |position, bytes: &[u8]| {
-            let record = Record::decode(number_at(position), bytes);
-            let given = record.into_iter().flat_map(|record| record.issued);
+        let Some(chain) = self.chain(Log::Changes) else { return Ok(issued) };
+        let mut visit = |number, bytes: &[u8]| {
+            let given = Record::decode(number, bytes).into_iter().flat_map(|record| record.issued);
             issued.extend(given.map(|one| (one.number, one)));
         };
-        log::read_all(shared.folder.as_ref(), &shared.key, &mut visit, is_wanted)?;
+        chain.read_all(&mut visit, is_wanted)?;
         Ok(issued)
     }
+}
 
-    /// The last records, oldest first; of all calls, or of those that changed something.
-    pub fn tail(&self, limit: usize, is_of_changes: bool) -> Vec<Arc<Record>> {
-        self.since(0, usize::MAX, is_of_changes).map_or_else(Vec::new, |mut all| {
-            let surplus = all.len().saturating_sub(limit);
-            all.drain(..surplus);
-            all
-        })
-    }
-
-    /// Remembered records behind a number, oldest first.
-    pub fn since(
-        &self,
-        number: u64,
-        limit: usize,
-        is_of_changes: bool,
-    ) -> Option<Vec<Arc<Record>>> {
-        Some(self.0.as_ref()?.waiting.since(number, limit, is_of_changes))
-    }
-
-    /// Told of the number of every new record.
-    pub fn numbers(&self) -> Option<watch::Receiver<u64>> {
-        self.0.as_ref().map(|shared| shared.waiting.numbers.subscribe())
+impl Shared {
+    /// What may wait is bounded: past it the caller waits, and nothing is lost.
+    fn push(&self, calls: impl IntoIterator<Item = Called>) {
+        if self.waiting.push(calls).is_err() {
+            crate::os::fail_stop::after_audit_ended();
+        }
     }
 }
 
@@ -301,14 +279,5 @@ fn counted_for(actor: &Actor) -> Option<LimitKey> {
     Some(LimitKey::Client(key))
 }
 
-/// Where a record stands: the log counts from 0, records are counted from 1.
-fn position_of(number: u64) -> Position {
-    Position { term: 0, node: 0, index: number.saturating_sub(1) }
-}
-
-fn number_at(position: Position) -> u64 {
-    position.index + 1
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,6 +1,7 @@
 //! The loops that keep the cluster as it should be: one file for each, and here the one driver of all. It waits for what a
 //! controller watches, has it take a step, notes what came of that, and tries again after a failure.
 
+pub(crate) mod audit_heads;
 pub(crate) mod backup_schedule;
 pub mod certificate_renewal;
 pub mod clock_skew;

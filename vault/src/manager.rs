@@ -3,6 +3,7 @@
 
 mod access;
 pub(crate) mod admission;
+pub mod audit;
 mod autolock;
 pub mod client_certificates;
 pub mod clocks;
@@ -54,12 +55,11 @@ use vault_core::unlock::UnlockKey;
 use vault_core::versioned::{Class, Version};
 use vault_memory::{GuardError, Guarded};
 
-use crate::audit::{Audit, Audited};
+use crate::audit::{Audit, Audited, Settings};
 use crate::os::disk_space::{RESERVE_BYTES, Space};
 use crate::os::state_dir::HomeError;
 use crate::raft::{Consensus, Freshness, ProposeError, Start, StartError, View};
 use crate::storage::diskkey::DiskKeyError;
-use crate::storage::folder::Folder;
 use crate::storage::keyring::KeyringError;
 use crate::storage::keys::{KeyChangeError, Keys};
 use crate::storage::log::{self, LogError, LogKey, MarkFile};
@@ -176,6 +176,7 @@ pub struct Limits {
     pub memory_budget: u64,
     pub space: Space,
     pub log: log::Options,
+    pub audit: Settings,
     /// Where what happens is counted.
     pub meters: Arc<Meters>,
 }
@@ -278,18 +279,10 @@ impl Manager {
         );
         let (disk_key, context) = (Arc::new(disk_key), membership.context());
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
-        let place = |inner: Arc<dyn Folder>, mark: &str| log::Place {
-            folder: inner,
-            mark: MarkFile { folder: Arc::clone(&folder), name: mark.to_owned() },
-        };
-        let log_place = place(log_folder, LOG_MARK);
-        let audit_place = place(folder.folder(AUDIT).map_err(io(AUDIT))?, AUDIT_MARK);
-        let audit_key = LogKey {
-            context: [context.as_slice(), AUDIT.as_bytes()].concat(),
-            disk_key: Arc::clone(&disk_key),
-        };
-        let fault = Box::new(|fault| crate::os::fail_stop::after_disk_fault(&fault));
-        let audit = Audit::open(audit_place, audit_key, fault).map_err(ManagerError::Audit)?;
+        let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
+        let log_place = log::Place { folder: log_folder, mark };
+        let audit = audit::open(&folder, &log_key, limits.audit)?;
+        audit.start_sinks().map_err(io(AUDIT))?;
         let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));
         let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
         let consensus = Consensus::start(Start {
@@ -467,7 +460,8 @@ impl Manager {
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let command = Command { at: self.now(), request, actor, action };
-        let (index, outcome) = self.consensus.propose(command).await?;
+        // Boxed: it would be most of every future that changes something.
+        let (index, outcome) = Box::pin(self.consensus.propose(command)).await?;
         if let Some(audited) = audited {
             audited.is_logged.store(true, Ordering::Relaxed);
         }

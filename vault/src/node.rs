@@ -32,7 +32,9 @@ use crate::agent::log_broker::Broker;
 use crate::agent::volumes::Volumes;
 use crate::agent::worker::{Word, Worker};
 use crate::agent::{self, Delivery, HandedOverTask, Logs, Seat, Setup};
-use crate::audit::secret_access::{self, OpenLog};
+use crate::audit::secret_access;
+use crate::client::audit::Relay;
+use crate::controllers::audit_heads::AuditHeads;
 use crate::controllers::backup_schedule::BackupSchedule;
 use crate::controllers::certificate_renewal::CertificateRenewal;
 use crate::controllers::clock_skew::ClockSkew;
@@ -192,6 +194,7 @@ pub struct Daemon {
     /// Where a crowd of nodes is served.
     pub(crate) aside: LowPriorityRuntime,
     pub(crate) broker: Arc<Broker>,
+    pub(crate) relay: Arc<Relay>,
     /// Since when this node's Docker Engine does not answer.
     engine_silent_since: watch::Receiver<Option<Timestamp>>,
     /// Tasks that run and were another daemon's. While nobody takes them up, they go on with what they have.
@@ -267,6 +270,7 @@ impl Daemon {
             turns: Arc::new(PollLimiter::by_cores()),
             aside: LowPriorityRuntime::start(),
             broker: Arc::default(),
+            relay: Arc::default(),
             engine_silent_since,
             held: parking_lot::Mutex::new(held),
             running: Mutex::new(None),
@@ -298,11 +302,11 @@ impl Daemon {
     }
 
     /// The records of who opened secrets here, and where they are kept. Nothing of it is told while this node is locked.
-    pub(crate) fn opens(&self) -> Result<(OpenLog, PathBuf), CallError> {
+    pub(crate) fn opens(&self) -> Result<PathBuf, CallError> {
         if self.locked.is_locked() {
             return Err(CallError::Locked);
         }
-        Ok((self.delivery.opens().clone(), self.config.state_dir.join(secret_access::DIRECTORY)))
+        Ok(self.config.state_dir.join(secret_access::DIRECTORY))
     }
 
     /// Where plugins have their sockets.
@@ -359,6 +363,7 @@ impl Daemon {
         tokio::spawn(working::manage(Weak::clone(&self.own), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(ClockSkew, Arc::clone(&manager)));
         tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(&manager)));
         tokio::spawn(node_sessions::keep_sessions(Arc::clone(&manager)));

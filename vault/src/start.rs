@@ -251,6 +251,7 @@ fn config(
     inheritance: Inheritance,
     volumes: Option<Arc<Volumes>>,
 ) -> Config {
+    let audit = args.audit();
     Config {
         confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory),
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
@@ -263,6 +264,7 @@ fn config(
         limits: Limits {
             memory_budget: args.memory_budget,
             space,
+            audit,
             meters: Arc::default(),
             log: log::Options { segment_bytes: args.log_segment_bytes, ..log::Options::default() },
         },

@@ -1,7 +1,6 @@
-//! What can be typed to see what goes on: events, and the audit.
+//! What can be typed to see what goes on: events.
 
 use clap::Args;
-use clap::Subcommand;
 
 use super::FormError;
 use super::moment;
@@ -47,44 +46,6 @@ fn parse_since(text: &str) -> Result<Since, FormError> {
         Ok(index) => Ok(Since::Index(index)),
         Err(_) => moment::parse(text).map(Since::Moment).map_err(|_| FormError::Since),
     }
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum AuditCommand {
-    /// Show the last calls and their outcomes; objects appear by ID, and values never
-    #[command(after_help = "Example:\n  coffer audit tail -n 20 -f")]
-    Tail {
-        #[command(flatten)]
-        tail: TailArgs,
-        /// Show only calls that changed something
-        #[arg(long)]
-        changes: bool,
-    },
-    /// Check that no record was changed, moved or removed
-    #[command(after_help = "Example:\n  coffer audit verify")]
-    Verify {
-        /// Check the record of opened secrets instead of the calls
-        #[arg(long)]
-        opens: bool,
-    },
-    /// Show which processes opened secrets and configs on this node
-    #[command(
-        after_help = "Equal opens within a second are one record. On every node, worker or manager, for its own tasks.\n\nExample:\n  coffer audit opens -f"
-    )]
-    Opens(TailArgs),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct TailArgs {
-    /// Number of records to show [default: the daemon's, 100]
-    #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) lines: Option<u32>,
-    /// Go on with the records that come
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Format output: 'json', or a template such as '{{.Call}} {{.Outcome}}'
-    #[arg(long)]
-    pub(crate) format: Option<String>,
 }
 
 #[cfg(test)]

@@ -1,13 +1,10 @@
 //! Messages to checked types and back, one function each.
 
 use proto::v1;
-use tonic::Code;
 
 use super::CallError;
 use super::filled;
 use super::not_understood;
-use crate::objects::AuditRecord;
-use crate::objects::ClientHolder;
 use crate::objects::Event;
 use crate::objects::Holder;
 use crate::objects::JoinTokens;
@@ -16,7 +13,6 @@ use crate::objects::LogLine;
 use crate::objects::Machine;
 use crate::objects::Meta;
 use crate::objects::Node;
-use crate::objects::Opened;
 use crate::objects::Task;
 use crate::objects::TaskState;
 use crate::objects::Version;
@@ -141,51 +137,6 @@ pub(super) fn event(wire: v1::Event) -> Result<Event, CallError> {
         action: filled(wire.action, "an event's action")?,
         id: wire.id,
         attributes,
-    })
-}
-
-pub(super) fn audit_record(wire: v1::AuditRecord) -> Result<AuditRecord, CallError> {
-    let outcome = match i32::try_from(wire.outcome).map(Code::from_i32) {
-        Ok(Code::Ok) => "OK".to_owned(),
-        Ok(code) => format!("{code:?}"),
-        Err(_) => return Err(not_understood(format!("outcome {} is not known", wire.outcome))),
-    };
-    Ok(AuditRecord {
-        number: wire.number,
-        at: wire.at,
-        uid: wire.uid,
-        pid: wire.pid,
-        call: wire.call,
-        objects: wire.objects,
-        outcome,
-        request_id: wire.request_id,
-        index: wire.index,
-        node: wire.node,
-        client: (!wire.client_serial.is_empty())
-            .then_some(ClientHolder { name: wire.client, serial: wire.client_serial }),
-        times: wire.times.max(1),
-        identity: wire.identity,
-        login: wire.login,
-        binding: wire.binding,
-        detail: wire.detail,
-        address: wire.address,
-        note: wire.note,
-    })
-}
-
-pub(super) fn opened(wire: v1::OpenedRecord) -> Result<Opened, CallError> {
-    Ok(Opened {
-        number: wire.number,
-        at: wire.at,
-        task: filled(wire.task, "a task's ID")?,
-        service: wire.service,
-        object: wire.object,
-        version: wire.version,
-        pid: wire.pid,
-        uid: wire.uid,
-        program: wire.program,
-        is_refused: wire.refused,
-        times: wire.times,
     })
 }
 

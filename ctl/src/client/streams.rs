@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use proto::v1;
-use proto::v1::audit_client::AuditClient;
 use proto::v1::events_client::EventsClient;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -15,9 +14,7 @@ use super::convert;
 use super::translate;
 use crate::host::Host;
 use crate::limits::CALL_DEADLINE;
-use crate::objects::AuditRecord;
 use crate::objects::Event;
-use crate::objects::Opened;
 
 /// Says when the last event happened that the daemon has forgotten.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
@@ -47,6 +44,11 @@ impl<W, T> Answers<W, T> {
         // Whoever follows may wait for ever.
         let patience = if follow { Duration::MAX } else { CALL_DEADLINE };
         Self { host: host.clone(), stream, patience, read }
+    }
+
+    /// Waits so long for each at least.
+    pub(super) fn patient_for(self, patience: Duration) -> Self {
+        Self { patience: self.patience.max(patience), ..self }
     }
 
     /// The next one; none at the end.
@@ -83,31 +85,6 @@ impl Client {
         let (stream, forgotten_until) = self.ask(call).await?;
         let stream = Answers::new(&self.host, stream, true, convert::event);
         Ok(Events { stream, forgotten_until })
-    }
-
-    /// The last records; no limit for the daemon's own.
-    pub(crate) async fn audit(
-        &self,
-        limit: Option<u32>,
-        follow: bool,
-        changes: bool,
-    ) -> Result<Answers<v1::AuditRecord, AuditRecord>, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
-        let request = v1::TailAuditRequest { limit: limit.unwrap_or(0), follow, changes };
-        let stream = self.ask(audit.tail(request)).await?;
-        Ok(Answers::new(&self.host, stream, follow, convert::audit_record))
-    }
-
-    /// Who opened secrets on this node; no limit for the daemon's own.
-    pub(crate) async fn opens(
-        &self,
-        limit: Option<u32>,
-        follow: bool,
-    ) -> Result<Answers<v1::OpenedRecord, Opened>, CallError> {
-        let mut audit = AuditClient::new(self.channel.clone());
-        let request = v1::TailOpensRequest { limit: limit.unwrap_or(0), follow };
-        let stream = self.ask(audit.opens(request)).await?;
-        Ok(Answers::new(&self.host, stream, follow, convert::opened))
     }
 }
 

@@ -118,7 +118,7 @@ impl Span {
         is_missing.then(|| {
             format!(
                 "This manager no longer remembers events up to {}. \
-                 The audit goes back further: coffer audit tail --changes",
+                 The audit goes back further: coffer audit --changes",
                 human::rfc3339(forgotten_until)
             )
         })
@@ -225,7 +225,7 @@ mod tests {
         }
         assert_eq!(span.missing(now - hour - 1), None);
         let text = "This manager no longer remembers events up to 2026-11-20T20:31:12Z. \
-                    The audit goes back further: coffer audit tail --changes";
+                    The audit goes back further: coffer audit --changes";
         assert_eq!(span.missing(now).as_deref(), Some(text));
         let from_an_index = Span { since: None, until: None, ..span };
         assert_eq!(from_an_index.missing(now), None);

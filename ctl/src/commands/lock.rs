@@ -58,7 +58,7 @@ pub(crate) async fn follow(client: &Client, key: Option<Zeroizing<String>>) -> R
         );
         if old_audit {
             out::error_line(
-                "Records of the audit from before stay under the earlier disk key; they hold no name and no value.",
+                "Records of the audit from before stay under the earlier disk key; they hold no value.",
             );
         }
     }

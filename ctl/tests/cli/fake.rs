@@ -64,8 +64,6 @@ pub(crate) struct Kept {
     /// When the last event happened that is forgotten.
     pub(crate) forgotten_until: i64,
     pub(crate) records: Vec<v1::AuditRecord>,
-    pub(crate) opens: Vec<v1::OpenedRecord>,
-    pub(crate) broken: String,
     /// Answered one by one, the last for ever.
     pub(crate) keys: VecDeque<v1::KeyStatus>,
     pub(crate) key_rotations: usize,

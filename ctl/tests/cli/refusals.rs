@@ -174,7 +174,7 @@ fn help_and_version_are_a_success() {
 
 #[test]
 fn a_group_of_commands_named_alone_shows_what_is_in_it() {
-    let groups = ["secret", "config", "swarm", "node", "service", "audit"];
+    let groups = ["secret", "config", "swarm", "node", "service"];
     let typed = groups.iter().map(std::slice::from_ref).chain([&[][..]]);
     for args in typed {
         let whole = ["coffer"].iter().chain(args).copied().collect::<Vec<_>>().join(" ");

@@ -108,7 +108,7 @@ fn events_are_shown_between_two_moments_and_it_is_said_if_the_first_are_forgotte
     assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
     let run = shown("2020-09-13T12:26:40Z", &["--until", third]);
     let said = "This manager no longer remembers events up to 2020-09-13T12:26:40Z. \
-                The audit goes back further: coffer audit tail --changes\n";
+                The audit goes back further: coffer audit --changes\n";
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), "1\n2\n3\n"));
     assert_eq!(run.stderr, said);
 }
@@ -163,7 +163,7 @@ fn record(number: u64, outcome: u32) -> v1::AuditRecord {
         uid: 1_000,
         pid: 77,
         call: "/coffer.v1.Secrets/Create".to_owned(),
-        objects: vec!["i".to_owned()],
+        objects: vec![v1::AuditObject { id: "i".to_owned(), ..v1::AuditObject::default() }],
         outcome,
         request_id: "ab".to_owned(),
         index: 4,
@@ -173,39 +173,27 @@ fn record(number: u64, outcome: u32) -> v1::AuditRecord {
 }
 
 #[test]
-fn the_last_records_are_a_table_or_json() {
+fn the_last_records_are_a_table_or_a_template() {
     let fake = Fake::start();
     fake.kept().records = vec![record(1, 0), record(2, 5)];
-    let header = "TIME                             WHO                 UID       PID       CALL                      OUTCOME              OBJECTS\n";
+    let header = "TIME                             WHO                 UID          PID       CALL                      OUTCOME              OBJECTS\n";
     let row = |outcome| {
         format!(
-            "2026-11-20T20:31:12.000000000Z   -                   1000      77        Secrets/Create            {outcome:<18}   i\n"
+            "2026-11-20T20:31:12.000000000Z   -                   1000         77        Secrets/Create            {outcome:<18}   i\n"
         )
     };
     let table = [header.to_owned(), row("OK"), row("NotFound")].concat();
     assert_eq!(fake.run(&["audit", "tail"], b""), printed(&table));
-    let last = [header.to_owned(), row("NotFound")].concat();
-    assert_eq!(fake.run(&["audit", "tail", "-n", "1"], b""), printed(&last));
-    let json = fake.run(&["audit", "tail", "-n", "1", "--format", "json"], b"");
-    let expected = "{\"Number\":2,\"Time\":\"2026-11-20T20:31:12.000000000Z\",\"UID\":1000,\"PID\":77,\
-                    \"Call\":\"/coffer.v1.Secrets/Create\",\"Outcome\":\"NotFound\",\"Objects\":[\"i\"],\
-                    \"RequestID\":\"ab\",\"Index\":4,\"Node\":\"n1\",\"Client\":\"\",\"ClientSerial\":\"\",\"Times\":1,\
-                    \"Identity\":\"\",\"Login\":\"\",\"Binding\":\"\",\"Detail\":\"\",\"Address\":\"\",\"Note\":\"\"}\n";
-    assert_eq!(json, printed(expected));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
-    let text = "cofferd ended the stream; go on with 'coffer audit tail -f'\n";
+    let text =
+        "cofferd ended the stream; with --cursor-file, the same command goes on where it stopped\n";
     assert_eq!(run, failed("1\n2\n", text));
 }
 
 #[test]
-fn an_audit_is_whole_or_it_is_said_where_it_breaks() {
-    let fake = Fake::start();
-    assert_eq!(fake.run(&["audit", "verify"], b""), printed("0 records, chain whole\n"));
-    fake.kept().records = vec![record(1, 0), record(2, 0), record(3, 0)];
-    assert_eq!(fake.run(&["audit", "verify"], b""), printed("3 records, 1 to 3, chain whole\n"));
-    fake.kept().broken = "audit.1, offset 96: the digest differs".to_owned();
-    let text = "the audit is not whole after 3 records: audit.1, offset 96: the digest differs\n";
-    assert_eq!(fake.run(&["audit", "verify"], b""), failed("", text));
+fn a_daemon_that_knows_no_checkpoints_does_not_pass_for_having_checked_them() {
+    let text = "this cofferd is too old to verify the audit log: upgrade it\n";
+    assert_eq!(Fake::start().run(&["audit", "verify", "--since", "line"], b""), failed("", text));
 }
 
 fn status(values_left: u64, epochs_kept: &[u32]) -> v1::KeyStatus {
@@ -242,27 +230,4 @@ fn a_rotation_of_keys_can_be_left_to_the_background() {
     child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     let text = "Operation continuing in background: cofferd seals all values under epoch 2, also after a restart.\n";
     assert_eq!((child.wait().unwrap().code(), said.as_str()), (Some(0), text));
-}
-
-#[test]
-fn opens_are_shown_with_the_names_of_what_is_still_there() {
-    let fake = Fake::start();
-    let secret = fake.said(&["secret", "create", "db-password", "-"], b"v");
-    let service = fake.said(&["service", "create", "-d", "--name", "web", "--", "true"], b"");
-    let opened = |object: &str, service: &str| v1::OpenedRecord {
-        at: AT,
-        object: object.trim_end().to_owned(),
-        service: service.trim_end().to_owned(),
-        task: "t".repeat(25),
-        version: 2,
-        ..v1::OpenedRecord::default()
-    };
-    let gone = "g".repeat(25);
-    fake.kept().opens = vec![opened(&gone, &gone), opened(&secret, &service)];
-    let said = fake.said(&["audit", "opens"], b"");
-    let cells = |line: &str| line.split_whitespace().skip(1).take(2).collect::<Vec<_>>().join(" ");
-    let shown: Vec<String> = said.lines().map(cells).collect();
-    assert_eq!(shown, ["OBJECT SERVICE", &format!("{gone}@2 gggggggggggg"), "db-password@2 web"]);
-    let format = ["audit", "opens", "--format", "{{.ObjectName}},{{.ServiceName}},{{.Object}}"];
-    assert_eq!(fake.said(&format, b""), format!(",,{gone}\ndb-password,web,{secret}"));
 }

@@ -62,7 +62,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -160,6 +160,10 @@ pub mod command {
         /// The versions of secrets that somebody is given.
         #[prost(message, tag = "92")]
         Read(super::Rotated),
+        #[prost(message, tag = "105")]
+        SetAuditKey(super::Sealed),
+        #[prost(message, tag = "106")]
+        PublishAudit(super::AuditManager),
     }
 }
 /// Who asked: absent for the daemon's own commands.
@@ -510,7 +514,7 @@ pub struct Meta {
     #[prost(uint64, tag = "3")]
     pub updated_at: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Cluster {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -545,6 +549,67 @@ pub struct Cluster {
     /// Absent before the first invitation.
     #[prost(message, optional, tag = "13")]
     pub api_root: ::core::option::Option<ApiRoot>,
+    #[prost(message, optional, tag = "50")]
+    pub audit: ::core::option::Option<AuditHeads>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditHeads {
+    /// Signs checkpoints.
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<Sealed>,
+    #[prost(message, repeated, tag = "2")]
+    pub managers: ::prost::alloc::vec::Vec<AuditManager>,
+    #[prost(message, repeated, tag = "3")]
+    pub findings: ::prost::alloc::vec::Vec<AuditFinding>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditManager {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub keep_secs: u64,
+    /// Changes, reads, calls.
+    #[prost(message, repeated, tag = "3")]
+    pub chains: ::prost::alloc::vec::Vec<AuditChain>,
+    /// Not in a command.
+    #[prost(uint64, tag = "4")]
+    pub raft_id: u64,
+    #[prost(uint64, tag = "5")]
+    pub at: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditChain {
+    #[prost(uint64, tag = "1")]
+    pub first: u64,
+    #[prost(uint64, tag = "2")]
+    pub first_at: u64,
+    #[prost(uint64, tag = "3")]
+    pub last: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    pub digest: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint64, tag = "5")]
+    pub broken_at: u64,
+    /// An earlier head, and the digest that the files have there now.
+    #[prost(uint64, tag = "6")]
+    pub earlier: u64,
+    #[prost(bytes = "vec", tag = "7")]
+    pub earlier_digest: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditFinding {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub log: ::prost::alloc::string::String,
+    /// 1 cut off, 2 rewritten, 3 dropped too early.
+    #[prost(uint32, tag = "4")]
+    pub loss: u32,
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+    #[prost(uint64, tag = "6")]
+    pub at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiRoot {

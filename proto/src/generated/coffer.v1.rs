@@ -1905,6 +1905,995 @@ pub mod access_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditQuery {
+    /// "changes", "reads", "calls", "opens".
+    #[prost(string, repeated, tag = "1")]
+    pub logs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Nanoseconds since 1970.
+    #[prost(int64, optional, tag = "2")]
+    pub since: ::core::option::Option<i64>,
+    #[prost(int64, optional, tag = "3")]
+    pub until: ::core::option::Option<i64>,
+    /// Within each of these lists, any one has to match.
+    #[prost(string, repeated, tag = "4")]
+    pub who: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub calls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7")]
+    pub refused: bool,
+    /// A host name, an ID, or "self". Empty for all.
+    #[prost(string, tag = "8")]
+    pub node: ::prost::alloc::string::String,
+    /// With `since` or `after`: the first so many, 0 for all. Else the last so many, 0 for 100.
+    #[prost(uint32, tag = "9")]
+    pub limit: u32,
+    #[prost(bool, tag = "10")]
+    pub follow: bool,
+    /// Where an earlier answer ended.
+    #[prost(message, optional, tag = "11")]
+    pub after: ::core::option::Option<AuditCursor>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditCursor {
+    /// The last record that was looked at, by "NODE/LOG".
+    #[prost(btree_map = "string, uint64", tag = "1")]
+    pub numbers: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditAnswer {
+    #[prost(oneof = "audit_answer::Answer", tags = "1, 2, 3, 4")]
+    pub answer: ::core::option::Option<audit_answer::Answer>,
+}
+/// Nested message and enum types in `AuditAnswer`.
+pub mod audit_answer {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "1")]
+        Record(super::AuditRecord),
+        /// Records that may have matched are missing: a node does not answer, or they were dropped before they were read.
+        #[prost(string, tag = "2")]
+        Missing(::prost::alloc::string::String),
+        /// Nothing is wrong, but the reader should know it.
+        #[prost(string, tag = "3")]
+        Notice(::prost::alloc::string::String),
+        /// All before this has been sent.
+        #[prost(message, tag = "4")]
+        Cursor(super::AuditCursor),
+    }
+}
+/// Who called what, or which process opened what, with what outcome. Values are never in it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditRecord {
+    /// The node whose files it was read from, which of its logs, and the number there.
+    #[prost(string, tag = "52")]
+    pub source: ::prost::alloc::string::String,
+    #[prost(string, tag = "53")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(int64, tag = "2")]
+    pub at: i64,
+    #[prost(uint32, tag = "3")]
+    pub uid: u32,
+    #[prost(uint32, tag = "4")]
+    pub pid: u32,
+    /// "/coffer.v1.Secrets/Create", or "open".
+    #[prost(string, tag = "5")]
+    pub call: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "6")]
+    pub objects: ::prost::alloc::vec::Vec<AuditObject>,
+    /// gRPC's code, 0 for done.
+    #[prost(uint32, tag = "7")]
+    pub outcome: u32,
+    /// Hexadecimal; empty if the caller gave none.
+    #[prost(string, tag = "8")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The index in Raft's log; 0 for calls that did not go through it.
+    #[prost(uint64, tag = "9")]
+    pub index: u64,
+    /// The manager that took the call and answers for what it says of the caller; empty if it is not known.
+    #[prost(string, tag = "10")]
+    pub node: ::prost::alloc::string::String,
+    /// Its host name, or that of the node where a file was opened.
+    #[prost(string, tag = "54")]
+    pub hostname: ::prost::alloc::string::String,
+    /// Of a caller on another machine: the name in its certificate, which may be empty.
+    #[prost(string, tag = "40")]
+    pub client: ::prost::alloc::string::String,
+    /// The serial number in hexadecimal; empty for callers of the manager's own machine.
+    #[prost(string, tag = "41")]
+    pub client_serial: ::prost::alloc::string::String,
+    /// How many calls it stands for.
+    #[prost(uint64, tag = "42")]
+    pub times: u64,
+    /// Who it was, if the caller has an identity.
+    #[prost(string, tag = "43")]
+    pub identity: ::prost::alloc::string::String,
+    /// By what: "session 3fa2c1d0", "SSH key SHA256:...". Empty for callers of the manager's own machine.
+    #[prost(string, tag = "44")]
+    pub login: ::prost::alloc::string::String,
+    /// The binding that allowed it, as "shop-team developer shop-*"; empty for root.
+    #[prost(string, tag = "45")]
+    pub binding: ::prost::alloc::string::String,
+    /// What changed about access, as "grant alice reader shop-*"; or the right that was missing.
+    #[prost(string, tag = "46")]
+    pub detail: ::prost::alloc::string::String,
+    /// The IP address of a caller on another machine.
+    #[prost(string, tag = "50")]
+    pub address: ::prost::alloc::string::String,
+    /// Text that the caller or its provider chose, escaped.
+    #[prost(string, tag = "51")]
+    pub note: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "55")]
+    pub open: ::core::option::Option<AuditOpen>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditObject {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Both empty where they are not known, or not for the reader to see.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+/// A process of a task opened a secret or config, or tried to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditOpen {
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub service: ::core::option::Option<AuditObject>,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// The file that the process runs.
+    #[prost(string, tag = "4")]
+    pub program: ::prost::alloc::string::String,
+}
+/// A bounded piece of one log of one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditPageRequest {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<AuditFilter>,
+    /// The first number to look at.
+    #[prost(uint64, tag = "4")]
+    pub from: u64,
+    #[prost(bool, tag = "5")]
+    pub backwards: bool,
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+    /// Write what waits first.
+    #[prost(bool, tag = "7")]
+    pub sync: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditFilter {
+    #[prost(uint64, tag = "1")]
+    pub since: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub until: ::core::option::Option<u64>,
+    #[prost(string, repeated, tag = "3")]
+    pub who: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub calls: ::prost::alloc::vec::Vec<u32>,
+    #[prost(string, repeated, tag = "6")]
+    pub logs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "7")]
+    pub refused: bool,
+    /// Only the removal of an object with this name or ID.
+    #[prost(string, tag = "8")]
+    pub removed: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditPage {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<AuditRecord>,
+    /// The number to go on from.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+    /// What the log holds.
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint64, tag = "4")]
+    pub first_at: u64,
+    #[prost(uint64, tag = "5")]
+    pub last: u64,
+    /// Why a worker cannot read it.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyAuditRequest {
+    /// This node's records of opened secrets instead.
+    #[prost(bool, tag = "1")]
+    pub opens: bool,
+    /// Lines of Checkpoint.
+    #[prost(string, repeated, tag = "2")]
+    pub checkpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VerifyAuditResponse {
+    #[prost(message, repeated, tag = "5")]
+    pub logs: ::prost::alloc::vec::Vec<VerifiedLog>,
+    /// What is wrong, in words.
+    #[prost(string, repeated, tag = "6")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the cluster found more than a week ago.
+    #[prost(string, repeated, tag = "7")]
+    pub past: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifiedLog {
+    #[prost(string, tag = "1")]
+    pub hostname: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub log: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(int64, tag = "4")]
+    pub first_at: i64,
+    #[prost(uint64, tag = "5")]
+    pub last: u64,
+    #[prost(bool, tag = "6")]
+    pub whole: bool,
+    #[prost(string, tag = "7")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckpointResponse {
+    /// One for each manager.
+    #[prost(string, repeated, tag = "1")]
+    pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Managers that did not publish their heads now.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+pub mod audit_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct AuditClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> AuditClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AuditClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AuditClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Records of all nodes, or of one, oldest first. A worker answers for its own opens.
+        pub async fn query(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AuditQuery>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AuditAnswer>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Audit/Query");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Query"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Has the managers read all their records, and compares them with the heads that they published.
+        pub async fn verify(
+            &mut self,
+            request: impl tonic::IntoRequest<super::VerifyAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyAuditResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Audit/Verify");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Verify"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Has the managers publish their heads now, and signs them.
+        pub async fn checkpoint(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckpointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckpointResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Audit/Checkpoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Audit", "Checkpoint"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod audit_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
+    #[async_trait]
+    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Query method.
+        type QueryStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AuditAnswer, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Records of all nodes, or of one, oldest first. A worker answers for its own opens.
+        async fn query(
+            &self,
+            request: tonic::Request<super::AuditQuery>,
+        ) -> std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>;
+        /// Has the managers read all their records, and compares them with the heads that they published.
+        async fn verify(
+            &self,
+            request: tonic::Request<super::VerifyAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyAuditResponse>,
+            tonic::Status,
+        >;
+        /// Has the managers publish their heads now, and signs them.
+        async fn checkpoint(
+            &self,
+            request: tonic::Request<super::CheckpointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckpointResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct AuditServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AuditServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
+    where
+        T: Audit,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/coffer.v1.Audit/Query" => {
+                    #[allow(non_camel_case_types)]
+                    struct QuerySvc<T: Audit>(pub Arc<T>);
+                    impl<
+                        T: Audit,
+                    > tonic::server::ServerStreamingService<super::AuditQuery>
+                    for QuerySvc<T> {
+                        type Response = super::AuditAnswer;
+                        type ResponseStream = T::QueryStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AuditQuery>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Audit>::query(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = QuerySvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Audit/Verify" => {
+                    #[allow(non_camel_case_types)]
+                    struct VerifySvc<T: Audit>(pub Arc<T>);
+                    impl<T: Audit> tonic::server::UnaryService<super::VerifyAuditRequest>
+                    for VerifySvc<T> {
+                        type Response = super::VerifyAuditResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::VerifyAuditRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Audit>::verify(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = VerifySvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Audit/Checkpoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckpointSvc<T: Audit>(pub Arc<T>);
+                    impl<T: Audit> tonic::server::UnaryService<super::CheckpointRequest>
+                    for CheckpointSvc<T> {
+                        type Response = super::CheckpointResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckpointRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Audit>::checkpoint(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckpointSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AuditServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "coffer.v1.Audit";
+    impl<T> tonic::server::NamedService for AuditServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod audit_relay_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Workers have no port: they call whoever leads, and answer its questions one by one.
+    #[derive(Debug, Clone)]
+    pub struct AuditRelayClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> AuditRelayClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AuditRelayClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AuditRelayClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn serve(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AuditPage>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AuditPageRequest>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.AuditRelay/Serve",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.AuditRelay", "Serve"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod audit_relay_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AuditRelayServer.
+    #[async_trait]
+    pub trait AuditRelay: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Serve method.
+        type ServeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AuditPageRequest, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        async fn serve(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AuditPage>>,
+        ) -> std::result::Result<tonic::Response<Self::ServeStream>, tonic::Status>;
+    }
+    /// Workers have no port: they call whoever leads, and answer its questions one by one.
+    #[derive(Debug)]
+    pub struct AuditRelayServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AuditRelayServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditRelayServer<T>
+    where
+        T: AuditRelay,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/coffer.v1.AuditRelay/Serve" => {
+                    #[allow(non_camel_case_types)]
+                    struct ServeSvc<T: AuditRelay>(pub Arc<T>);
+                    impl<T: AuditRelay> tonic::server::StreamingService<super::AuditPage>
+                    for ServeSvc<T> {
+                        type Response = super::AuditPageRequest;
+                        type ResponseStream = T::ServeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::AuditPage>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuditRelay>::serve(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ServeSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AuditRelayServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "coffer.v1.AuditRelay";
+    impl<T> tonic::server::NamedService for AuditRelayServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateAccessRequest {
     #[prost(string, tag = "1")]
@@ -4218,128 +5207,6 @@ pub struct Event {
     /// Root on a manager did it, who needs no binding.
     #[prost(bool, tag = "8")]
     pub is_by_root: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TailAuditRequest {
-    /// 0: the last 100.
-    #[prost(uint32, tag = "1")]
-    pub limit: u32,
-    #[prost(bool, tag = "2")]
-    pub follow: bool,
-    /// Only calls that changed something.
-    #[prost(bool, tag = "3")]
-    pub changes: bool,
-}
-/// Who called what, with what outcome. Names and values are never in it.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AuditRecord {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(int64, tag = "2")]
-    pub at: i64,
-    #[prost(uint32, tag = "3")]
-    pub uid: u32,
-    #[prost(uint32, tag = "4")]
-    pub pid: u32,
-    /// "/coffer.v1.Secrets/Create"
-    #[prost(string, tag = "5")]
-    pub call: ::prost::alloc::string::String,
-    #[prost(string, repeated, tag = "6")]
-    pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// gRPC's code, 0 for done.
-    #[prost(uint32, tag = "7")]
-    pub outcome: u32,
-    /// Hexadecimal; empty if the caller gave none.
-    #[prost(string, tag = "8")]
-    pub request_id: ::prost::alloc::string::String,
-    /// The log index of a change; 0 for calls that changed nothing.
-    #[prost(uint64, tag = "9")]
-    pub index: u64,
-    /// The manager that took the call and answers for what it says of the caller; empty if it is not known.
-    #[prost(string, tag = "10")]
-    pub node: ::prost::alloc::string::String,
-    /// Of a caller on another machine: the name in its certificate, which may be empty.
-    #[prost(string, tag = "40")]
-    pub client: ::prost::alloc::string::String,
-    /// The serial number in hexadecimal; empty for callers of the manager's own machine.
-    #[prost(string, tag = "41")]
-    pub client_serial: ::prost::alloc::string::String,
-    /// How many calls of this caller it stands for: past a number within a moment they are counted together. 0 of older managers.
-    #[prost(uint32, tag = "42")]
-    pub times: u32,
-    /// Who it was, if the caller has an identity.
-    #[prost(string, tag = "43")]
-    pub identity: ::prost::alloc::string::String,
-    /// By what: "session 3fa2c1d0", "SSH key SHA256:...". Empty for callers of the manager's own machine.
-    #[prost(string, tag = "44")]
-    pub login: ::prost::alloc::string::String,
-    /// The binding that allowed it, as "shop-team developer shop-*"; empty for root.
-    #[prost(string, tag = "45")]
-    pub binding: ::prost::alloc::string::String,
-    /// What changed about access, as "grant alice reader shop-*"; or the right that was missing.
-    #[prost(string, tag = "46")]
-    pub detail: ::prost::alloc::string::String,
-    /// The IP address of a caller on another machine.
-    #[prost(string, tag = "50")]
-    pub address: ::prost::alloc::string::String,
-    /// Text that the caller or its provider chose, escaped.
-    #[prost(string, tag = "51")]
-    pub note: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerifyAuditRequest {
-    /// Those of secrets that were opened, instead of calls.
-    #[prost(bool, tag = "1")]
-    pub opens: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TailOpensRequest {
-    /// 0: the last 100.
-    #[prost(uint32, tag = "1")]
-    pub limit: u32,
-    #[prost(bool, tag = "2")]
-    pub follow: bool,
-}
-/// One secret or config that a process of a task on this node opened, or tried to.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OpenedRecord {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(int64, tag = "2")]
-    pub at: i64,
-    #[prost(string, tag = "3")]
-    pub task: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub service: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
-    pub object: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "6")]
-    pub version: u32,
-    /// 0 if there were so many that they are counted together.
-    #[prost(uint32, tag = "7")]
-    pub pid: u32,
-    #[prost(uint32, tag = "8")]
-    pub uid: u32,
-    /// The file that the process runs.
-    #[prost(string, tag = "9")]
-    pub program: ::prost::alloc::string::String,
-    #[prost(bool, tag = "10")]
-    pub refused: bool,
-    /// Equal opens within a second are one record.
-    #[prost(uint64, tag = "11")]
-    pub times: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerifyAuditResponse {
-    #[prost(uint64, tag = "1")]
-    pub records: u64,
-    #[prost(uint64, tag = "2")]
-    pub first: u64,
-    #[prost(uint64, tag = "3")]
-    pub last: u64,
-    /// Empty when the chain is whole; else where it breaks first: file, offset, what is wrong.
-    #[prost(string, tag = "4")]
-    pub broken: ::prost::alloc::string::String,
 }
 /// Recipients of age (age1...) or a passphrase.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9773,451 +10640,6 @@ pub mod events_server {
     }
 }
 /// Generated client implementations.
-pub mod audit_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Who called what.
-    #[derive(Debug, Clone)]
-    pub struct AuditClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> AuditClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AuditClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AuditClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// The last records, oldest first.
-        pub async fn tail(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TailAuditRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::AuditRecord>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Audit/Tail");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Tail"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Reads all records and checks their chain.
-        pub async fn verify(
-            &mut self,
-            request: impl tonic::IntoRequest<super::VerifyAuditRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyAuditResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Audit/Verify");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Verify"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Who opened secrets and configs on this node; also answered by a worker. The last records, oldest first.
-        pub async fn opens(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TailOpensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::OpenedRecord>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Audit/Opens");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Opens"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod audit_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AuditServer.
-    #[async_trait]
-    pub trait Audit: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Tail method.
-        type TailStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::AuditRecord, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// The last records, oldest first.
-        async fn tail(
-            &self,
-            request: tonic::Request<super::TailAuditRequest>,
-        ) -> std::result::Result<tonic::Response<Self::TailStream>, tonic::Status>;
-        /// Reads all records and checks their chain.
-        async fn verify(
-            &self,
-            request: tonic::Request<super::VerifyAuditRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyAuditResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Opens method.
-        type OpensStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::OpenedRecord, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Who opened secrets and configs on this node; also answered by a worker. The last records, oldest first.
-        async fn opens(
-            &self,
-            request: tonic::Request<super::TailOpensRequest>,
-        ) -> std::result::Result<tonic::Response<Self::OpensStream>, tonic::Status>;
-    }
-    /// Who called what.
-    #[derive(Debug)]
-    pub struct AuditServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AuditServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuditServer<T>
-    where
-        T: Audit,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/coffer.v1.Audit/Tail" => {
-                    #[allow(non_camel_case_types)]
-                    struct TailSvc<T: Audit>(pub Arc<T>);
-                    impl<
-                        T: Audit,
-                    > tonic::server::ServerStreamingService<super::TailAuditRequest>
-                    for TailSvc<T> {
-                        type Response = super::AuditRecord;
-                        type ResponseStream = T::TailStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TailAuditRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::tail(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TailSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/coffer.v1.Audit/Verify" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifySvc<T: Audit>(pub Arc<T>);
-                    impl<T: Audit> tonic::server::UnaryService<super::VerifyAuditRequest>
-                    for VerifySvc<T> {
-                        type Response = super::VerifyAuditResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyAuditRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::verify(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifySvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/coffer.v1.Audit/Opens" => {
-                    #[allow(non_camel_case_types)]
-                    struct OpensSvc<T: Audit>(pub Arc<T>);
-                    impl<
-                        T: Audit,
-                    > tonic::server::ServerStreamingService<super::TailOpensRequest>
-                    for OpensSvc<T> {
-                        type Response = super::OpenedRecord;
-                        type ResponseStream = T::OpensStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TailOpensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Audit>::opens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = OpensSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AuditServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "coffer.v1.Audit";
-    impl<T> tonic::server::NamedService for AuditServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
 pub mod backup_client {
     #![allow(
         unused_variables,
@@ -12529,6 +12951,22 @@ pub struct FollowerState {
     #[prost(uint64, optional, tag = "3")]
     pub silent_ms: ::core::option::Option<u64>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckAuditRequest {
+    /// Numbers of records, in threes: of changes, reads and calls.
+    #[prost(uint64, repeated, tag = "1")]
+    pub numbers: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckAuditResponse {
+    /// One for each number.
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<super::stored::v1::AuditChain>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublishAuditRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublishAuditResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HelloRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13511,6 +13949,78 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Logs"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Audit records of this manager, or of a worker that has its session with it.
+        pub async fn read_audit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AuditPageRequest>,
+        ) -> std::result::Result<tonic::Response<super::AuditPage>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Managers/ReadAudit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Managers", "ReadAudit"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads all audit records, and says what stands at earlier heads.
+        pub async fn check_audit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAuditResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Managers/CheckAudit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Managers", "CheckAudit"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Puts the heads of its audit into the state now.
+        pub async fn publish_audit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PublishAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PublishAuditResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Managers/PublishAudit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Managers", "PublishAudit"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -13573,6 +14083,27 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
+        /// Audit records of this manager, or of a worker that has its session with it.
+        async fn read_audit(
+            &self,
+            request: tonic::Request<super::AuditPageRequest>,
+        ) -> std::result::Result<tonic::Response<super::AuditPage>, tonic::Status>;
+        /// Reads all audit records, and says what stands at earlier heads.
+        async fn check_audit(
+            &self,
+            request: tonic::Request<super::CheckAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAuditResponse>,
+            tonic::Status,
+        >;
+        /// Puts the heads of its audit into the state now.
+        async fn publish_audit(
+            &self,
+            request: tonic::Request<super::PublishAuditRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PublishAuditResponse>,
+            tonic::Status,
+        >;
     }
     /// What a manager gives to another manager, besides Raft.
     #[derive(Debug)]
@@ -13953,6 +14484,141 @@ pub mod managers_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Managers/ReadAudit" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadAuditSvc<T: Managers>(pub Arc<T>);
+                    impl<
+                        T: Managers,
+                    > tonic::server::UnaryService<super::AuditPageRequest>
+                    for ReadAuditSvc<T> {
+                        type Response = super::AuditPage;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AuditPageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Managers>::read_audit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadAuditSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Managers/CheckAudit" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckAuditSvc<T: Managers>(pub Arc<T>);
+                    impl<
+                        T: Managers,
+                    > tonic::server::UnaryService<super::CheckAuditRequest>
+                    for CheckAuditSvc<T> {
+                        type Response = super::CheckAuditResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckAuditRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Managers>::check_audit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckAuditSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Managers/PublishAudit" => {
+                    #[allow(non_camel_case_types)]
+                    struct PublishAuditSvc<T: Managers>(pub Arc<T>);
+                    impl<
+                        T: Managers,
+                    > tonic::server::UnaryService<super::PublishAuditRequest>
+                    for PublishAuditSvc<T> {
+                        type Response = super::PublishAuditResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PublishAuditRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Managers>::publish_audit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PublishAuditSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -36,7 +36,8 @@ use vault_core::time::Timestamp;
 pub type Hostile = fn(&[u8]);
 
 /// Every target with its name, and the golden vectors that it starts from.
-pub const ALL: [(&str, Hostile, &[&str]); 19] = [
+pub const ALL: [(&str, Hostile, &[&str]); 20] = [
+    ("audit", audit, &["audit-record-7", "audit-record-4-issued"]),
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
     ("csr", request, &[]),
@@ -61,6 +62,16 @@ pub const ALL: [(&str, Hostile, &[&str]); 19] = [
 const DISK_KEY: [u8; 32] = [1; 32];
 const OPTIONS: Options =
     Options { segment_bytes: 32 << 10, batch_bytes: 8 << 10, keep_bytes: usize::MAX };
+
+/// A record of the audit, and a checkpoint: without the key nobody makes one.
+pub fn audit(data: &[u8]) {
+    if let Some(record) = vault::audit::Record::decode(1, data) {
+        assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
+    }
+    let (line, key) =
+        (String::from_utf8_lossy(data), vault_core::seal::Plaintext::new(vec![7; 32]));
+    assert!(vault_core::audit::Checkpoint::parse(&line, &key).is_err());
+}
 
 /// A log: the first 32 KiB are one segment, what follows is the next.
 pub fn log_segment(data: &[u8]) {

@@ -130,6 +130,8 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
             node.coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"]).said();
         all.contains("is not known here").then_some(all)
     });
+    let remote = as_root(&node, "audit --call login --format {{.Address}}");
+    assert!(remote.lines().all(|address| address.starts_with("127.")), "{remote}");
     let logged =
         logins.lines().filter(|line| line.contains("Access/Login ") && !line.contains("Login 0 "));
     assert_eq!(logged.count(), 1, "{logins}");

@@ -44,7 +44,7 @@ fn what_a_follower_passed_on_is_recorded_everywhere() {
     for (name, by) in [("a", &nodes[1]), ("b", &nodes[2])] {
         let id = by.secret(name, b"value");
         let is_recorded = |node: &Node| {
-            let tail = node.coffer(&["audit", "tail"]).stdout;
+            let tail = node.coffer(&["audit", "tail", "--format", "json"]).stdout;
             tail.lines().any(|line| line.contains("Secrets/Create") && line.contains(&id))
         };
         for node in &nodes {

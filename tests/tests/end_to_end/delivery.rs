@@ -79,7 +79,7 @@ fn every_open_of_a_secret_is_written_down_and_whoever_is_refused_is_too() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     let verify = || node.coffer(&["audit", "verify", "--opens"]).said();
-    assert_eq!(verify(), "0 records, chain whole\n");
+    assert!(verify().ends_with(" opens: 0 records, chain whole\n"));
     let secret = node.secret("pw", b"one");
     let pid = reading(&node, "web", "shared");
     node.logs_with("web", "reads one");
@@ -91,12 +91,12 @@ fn every_open_of_a_secret_is_written_down_and_whoever_is_refused_is_too() {
     let with = |outcome: &str| {
         wait_for(outcome, || records().into_iter().find(|record| record["Outcome"] == outcome))
     };
-    let opened = with("opened");
+    let opened = with("OK");
     assert_eq!((opened["Object"].as_str(), opened["Version"].as_u64()), (Some(&*secret), Some(1)));
     assert!(opened["Program"].as_str().unwrap().contains("cat"), "{opened}");
     let service = node.coffer(&["service", "inspect", "-f", "{{.ID}}", "web"]).word();
     assert_eq!(opened["Service"].as_str(), Some(&*service));
-    assert_eq!(with("refused")["UID"], 0);
+    assert_eq!(with("PermissionDenied")["UID"], 0);
     let verdict = verify();
     assert!(verdict.contains("chain whole"), "{verdict}");
     let file = fs::read_to_string(node.state_dir().join("opens/opens.jsonl")).unwrap();

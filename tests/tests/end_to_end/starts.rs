@@ -26,6 +26,10 @@ fn taken(directory: &Path) -> u64 {
 /// Gives each segment in a directory its full size on the disk, as older versions left them.
 fn fill(directory: &Path) {
     for file in fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
+        if file.is_dir() {
+            fill(&file);
+            continue;
+        }
         let file = fs::File::options().write(true).open(file).unwrap();
         let length = file.metadata().unwrap().len();
         fallocate(&file, FallocateFlags::empty(), 0, length).unwrap();

@@ -3,6 +3,8 @@
 
 #[path = "warnings/alone.rs"]
 mod alone;
+#[path = "warnings/audit.rs"]
+mod audit;
 #[path = "warnings/disks.rs"]
 mod disks;
 #[path = "warnings/doctor.rs"]

@@ -42,7 +42,13 @@ fn limits() -> io::Result<Limits> {
     // Small, so that segments are changed and snapshots taken all the time.
     let log = log::Options { segment_bytes: 96 << 10, batch_bytes: 32 << 10, keep_bytes: 16 << 10 };
     let space = Space::watch(PathBuf::from("/"))?;
-    Ok(Limits { memory_budget: 64 << 20, space, log, meters: Arc::default() })
+    Ok(Limits {
+        memory_budget: 64 << 20,
+        space,
+        log,
+        meters: Arc::default(),
+        audit: vault::audit::Settings::default(),
+    })
 }
 
 /// Lives until the node is crashed.

@@ -36,7 +36,7 @@ fn a_rotation_of_the_data_key_loses_nothing_even_if_it_is_killed() {
 
 // Cases 55, 57, 58.
 #[test]
-fn every_call_leaves_one_record_and_no_name() {
+fn every_call_leaves_one_record_and_no_value() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let id = node.secret("canary-name", b"canary-value");
@@ -48,7 +48,8 @@ fn every_call_leaves_one_record_and_no_name() {
     assert_eq!(creates.len(), 2, "{calls:#?}");
     assert!(creates[0].contains(&id) && creates[1].contains("AlreadyExists"), "{creates:#?}");
     assert_eq!(calls.iter().filter(|call| call.contains("Secrets/List")).count(), 1);
-    assert!(calls.iter().all(|call| !call.contains("canary")), "{calls:#?}");
+    assert!(creates[0].contains("canary-name"), "{creates:#?}");
+    assert!(calls.iter().all(|call| !call.contains("canary-value")), "{calls:#?}");
     daemon.kill();
 
     // The record of a change is as safe as the change; that of a read may be lost within its bound.

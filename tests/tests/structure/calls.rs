@@ -25,8 +25,9 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const DESCRIBED: [&str; 7] = [
+const DESCRIBED: [&str; 8] = [
     "proto/proto/coffer/v1/access.proto",
+    "proto/proto/coffer/v1/audit.proto",
     "proto/proto/coffer/v1/control.proto",
     "proto/proto/coffer/v1/peers.proto",
     "proto/proto/coffer/v1/policy.proto",

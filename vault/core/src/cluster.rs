@@ -3,6 +3,7 @@
 use pki::rotation::Generation;
 use pki::url::HttpsUrl;
 
+use crate::audit::Heads;
 use crate::backups::Backups;
 use crate::feature::Level;
 use crate::id::{ClusterId, ObjectId};
@@ -35,6 +36,7 @@ pub struct Cluster {
     pub roots: Roots,
     /// There is one from the first invitation on.
     pub api_root: Option<ApiRoot>,
+    pub audit: Heads,
 }
 
 /// What managers prove themselves to people with. It signs nothing else, and the nodes' root signs nothing for people.
@@ -67,6 +69,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&self.worker_token),
             Kind::ManagerToken => Some(&self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_ref(),
+            Kind::AuditKey => self.audit.key.as_ref(),
             Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
             Kind::SecretValue | Kind::ConfigValue => None,
         }
@@ -78,6 +81,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&mut self.worker_token),
             Kind::ManagerToken => Some(&mut self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_mut(),
+            Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
             Kind::SecretValue | Kind::ConfigValue => None,
         }

@@ -9,6 +9,7 @@ use pki::rotation::Generation;
 
 use crate::access::{self, AccessRefusal, Caller};
 use crate::attribution::Note;
+use crate::audit;
 use crate::backups;
 use crate::cluster::{ApiRoot, Cluster};
 use crate::driver::Driver;
@@ -146,6 +147,8 @@ pub enum Action {
     SetAutolock(Option<Sealed>),
     /// The unlock key is another one from now on. Refused while autolock is off.
     RotateUnlockKey(Sealed),
+    /// The heads of a manager's audit, or the key that signs them.
+    Audit(audit::Step),
     /// A step of scheduled backups.
     Backup(backups::Step),
     /// A step of a rotation of the root.
@@ -199,6 +202,7 @@ impl Action {
             | Self::RotateToken(..)
             | Self::SetAutolock(_)
             | Self::RotateUnlockKey(_)
+            | Self::Audit(_)
             | Self::Backup(_)
             | Self::Access(_)
             | Self::SetApiRoot(..)

@@ -95,6 +95,7 @@ impl State {
             | Action::UseEpoch(_)
             | Action::DropEpochsBefore(_)
             | Action::Reseal(_)
+            | Action::Audit(_)
             | Action::RaiseLevel(_)
             | Action::AdmitNode(_)
             | Action::RenewNode(..)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pki::validity::Validity;
 
+use crate::audit::{Finding, Loss, SinkFacts};
 use crate::backups::Backups;
 use crate::clocks::{Difference, against_most};
 use crate::id::NodeId;
@@ -84,6 +85,9 @@ pub struct Facts {
     /// Nodes whose Docker Engine does not answer, by their host names.
     pub silent_engines: Vec<String>,
     pub api: ApiFacts,
+    /// What the cluster found to be missing from the managers' audit logs.
+    pub audit_findings: Vec<Finding>,
+    pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
     /// What other managers warn of that is to be seen there alone: their `own_warnings`.
@@ -133,6 +137,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
+    audit(facts, &mut all);
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
     services(&facts.services, &mut all);
@@ -150,6 +155,7 @@ pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     resources(facts, &mut all);
     forged(facts, &mut all);
+    audit_sinks(facts, &mut all);
     api(&facts.hostname, &facts.api, &mut all);
     all
 }
@@ -352,6 +358,34 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.in_a_row),
             format!("check the backups' directory on {host}; it is retried by itself"),
+        ));
+    }
+}
+
+/// Not urgent: the cluster works, and nobody can make a finding go away.
+fn audit(facts: &Facts, all: &mut Vec<Warning>) {
+    for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs)) {
+        let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);
+        let cure = match loss {
+            Loss::Dropped(_) => {
+                "see why: coffer audit --call audit; if it ran out of room, raise --audit-max-bytes"
+            }
+            Loss::Cut(_) | Loss::Rewritten(_) => {
+                "unless you did that, treat the machine as compromised; the other managers' copies: coffer audit --since 7d"
+            }
+        };
+        all.push(warning(false, format!("the audit log '{log}' of manager {name} {loss}"), cure));
+    }
+}
+
+fn audit_sinks(facts: &Facts, all: &mut Vec<Warning>) {
+    let name = &facts.hostname;
+    for SinkFacts { name: sink, trouble, .. } in &facts.audit_sinks {
+        let Some(trouble) = trouble else { continue };
+        all.push(warning(
+            false,
+            format!("the audit {sink} of manager {name} is incomplete: {trouble}"),
+            format!("check --audit-{sink} on {name}; it catches up by itself, as far as records are kept"),
         ));
     }
 }

@@ -17,6 +17,7 @@ pub mod access;
 pub mod addresses;
 pub mod assignment;
 pub mod attribution;
+pub mod audit;
 pub mod backups;
 pub mod canary;
 pub mod certificate_log;

@@ -84,7 +84,7 @@ pub const TOKEN_NETWORKS_MAX: usize = 16;
 pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
 /// Of a login: time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
 pub const CHALLENGE_SECS: u64 = 120;
-/// Calls that read values, of one person on one manager: the million records of the audit then last eleven days.
+/// Calls that read values, of one person on one manager: the audit's room for reads then lasts days at least.
 pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
 /// Logins of one person on one manager, and logins with one JWT: a job that loops leaves room for the other jobs.
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };

@@ -106,12 +106,19 @@ pub enum Kind {
     ConfigValue,
     UnlockKey,
     ApiRootKey,
+    AuditKey,
 }
 
 impl Kind {
     /// The cluster's own values.
-    pub const OWN: [Self; 5] =
-        [Self::RootKey, Self::WorkerToken, Self::ManagerToken, Self::UnlockKey, Self::ApiRootKey];
+    pub const OWN: [Self; 6] = [
+        Self::RootKey,
+        Self::WorkerToken,
+        Self::ManagerToken,
+        Self::UnlockKey,
+        Self::ApiRootKey,
+        Self::AuditKey,
+    ];
 
     /// What values of a secret or config are.
     pub const fn of_values(class: Class) -> Self {
@@ -131,6 +138,7 @@ impl Kind {
             Self::ConfigValue => 5,
             Self::UnlockKey => 6,
             Self::ApiRootKey => 7,
+            Self::AuditKey => 8,
         }
     }
 }
@@ -406,13 +414,22 @@ mod tests {
     }
 
     #[test]
-    fn kinds_keep_their_numbers_and_a_cluster_has_five_values_of_its_own() {
+    fn kinds_keep_their_numbers_and_a_cluster_has_six_values_of_its_own() {
         use Kind::{
-            ApiRootKey, ConfigValue, ManagerToken, RootKey, SecretValue, UnlockKey, WorkerToken,
+            ApiRootKey, AuditKey, ConfigValue, ManagerToken, RootKey, SecretValue, UnlockKey,
+            WorkerToken,
         };
-        let all =
-            [SecretValue, RootKey, WorkerToken, ManagerToken, ConfigValue, UnlockKey, ApiRootKey];
-        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7]);
+        let all = [
+            SecretValue,
+            RootKey,
+            WorkerToken,
+            ManagerToken,
+            ConfigValue,
+            UnlockKey,
+            ApiRootKey,
+            AuditKey,
+        ];
+        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8]);
         let own = all.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
         assert!(own.eq(Kind::OWN));
     }

@@ -30,6 +30,7 @@ use crate::time::Timestamp;
 use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
 mod access;
+mod audit;
 mod backups;
 mod effects;
 mod held;
@@ -230,13 +231,7 @@ impl State {
                 self.use_epoch(next);
                 Ok(Outcome::Done)
             }
-            Action::DropEpochsBefore(epoch) => {
-                // Believed only if it is so.
-                if epoch <= self.epoch && self.sealed_before(epoch) == 0 {
-                    self.oldest_epoch = self.oldest_epoch.max(epoch);
-                }
-                Ok(Outcome::Done)
-            }
+            Action::DropEpochsBefore(epoch) => Ok(self.drop_epochs_before(epoch)),
             Action::Reseal(resealed) => {
                 self.reseal_all(resealed);
                 Ok(Outcome::Done)
@@ -262,6 +257,7 @@ impl State {
             Action::RevokeToken(id) => self.revoke_token(stamp, id),
             Action::SetAutolock(key) => self.set_autolock(stamp, key),
             Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
+            Action::Audit(step) => self.audit_step(step),
             Action::Backup(step) => self.backup(stamp, step),
             Action::Root(step) => self.root_step(stamp, step),
             Action::Access(step) => self.change_access(&step),
@@ -301,6 +297,14 @@ impl State {
         // Asked again while a rotation goes on, that one is enough.
         if epoch == self.epoch && self.oldest_epoch == self.epoch {
             self.wanted_epoch = self.wanted_epoch.max(next);
+        }
+        Outcome::Done
+    }
+
+    /// Believed only if it is so.
+    fn drop_epochs_before(&mut self, epoch: Epoch) -> Outcome {
+        if epoch <= self.epoch && self.sealed_before(epoch) == 0 {
+            self.oldest_epoch = self.oldest_epoch.max(epoch);
         }
         Outcome::Done
     }

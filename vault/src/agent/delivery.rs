@@ -158,11 +158,6 @@ impl Delivery {
         if self.shared.is_some() { "fuse" } else { "memory" }
     }
 
-    /// Who opened what.
-    pub fn opens(&self) -> &OpenLog {
-        &self.means.opens
-    }
-
     /// Whether somebody ended the shared file system: no task reads anything from it any more.
     pub fn has_ended(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.has_ended())

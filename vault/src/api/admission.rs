@@ -61,8 +61,7 @@ pub(super) async fn admit(
         }
     }
     let answers_alone = call == Call::SwarmStatus
-        || !is_remote
-            && (freshness != Freshness::Newest || is_of_this_node(call) || call == Call::AuditTail);
+        || !is_remote && (freshness != Freshness::Newest || is_of_this_node(call));
     let newest = if answers_alone {
         timeout(MAJORITY_PATIENCE, manager.consensus().read()).await.ok().and_then(Result::ok)
     } else {
@@ -76,7 +75,7 @@ pub(super) async fn admit(
 
 /// What a worker and a locked manager answer, too.
 fn is_of_this_node(call: Call) -> bool {
-    matches!(call, Call::SwarmStatus | Call::AuditOpens | Call::AuditVerify)
+    matches!(call, Call::SwarmStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
 fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {

@@ -24,7 +24,7 @@ use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, Quotas, Reservation, Terms};
 use super::read_consistency;
-use crate::audit::Called;
+use crate::audit::{Called, Record};
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::{Freshness, one_call};
@@ -39,7 +39,7 @@ const DETAIL_LETTERS_MAX: usize = 255;
 fn terms(call: Call) -> Terms {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
-        Call::AuditTail | Call::AuditOpens => AUDIT_CALL_KIB,
+        Call::AuditQuery => AUDIT_CALL_KIB,
         Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
@@ -216,14 +216,8 @@ impl Visit {
         let touched: Vec<ObjectId> = touched.map_or_else(Vec::new, |one| one.objects.clone());
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
-        let called = Called {
-            at: clock::now(),
-            actor: Actor { note, ..self.admitted.actor },
-            attribution,
-            key,
-            touched,
-            outcome,
-        };
+        let record = Record::new(clock::now(), Actor { note, ..self.admitted.actor }, attribution);
+        let called = Called { record: Record { touched, outcome, ..record }, key };
         // Before there is a cluster there is nothing to be audited, and nowhere to keep it.
         // What comes to a locked manager is remembered until it can be kept.
         match daemon.manager() {

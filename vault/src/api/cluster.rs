@@ -1,6 +1,7 @@
 //! The calls of nodes, by the node port.
 
 mod assignments;
+pub(super) mod audit;
 pub(crate) mod ca;
 pub(super) mod callers;
 mod dispatcher;

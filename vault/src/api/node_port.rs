@@ -8,6 +8,7 @@ use proto::swarmkit::ca_server::CaServer;
 use proto::swarmkit::dispatcher_server::DispatcherServer;
 use proto::swarmkit::log_broker_server::LogBrokerServer;
 use proto::swarmkit::node_ca_server::NodeCaServer;
+use proto::v1::audit_relay_server::AuditRelayServer;
 use proto::v1::managers_server::ManagersServer;
 use proto::v1::raft_server::RaftServer;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -39,6 +40,8 @@ const GREETED_MAX: usize =
     2 * (MANAGER_HANDSHAKES_MAX + NODE_HANDSHAKES_MAX + STRANGER_HANDSHAKES_MAX);
 /// Bytes of a request for a certificate, whoever makes it.
 const ASKED_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
+/// Bytes of a worker's page of opens, each of which has less than a thousand.
+const AUDIT_PAGE_BYTES_MAX: usize = 256 << 10;
 /// After a failed accept (no descriptors left, say): time for some to be given back.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
@@ -84,6 +87,7 @@ async fn serve(
                 .add_service(service!(CaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
+                .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
                 .add_service(service!(NodeCaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .serve_with_incoming_shutdown(ReceiverStream::new($waiting), $stop)
         };

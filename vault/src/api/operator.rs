@@ -2,7 +2,7 @@
 
 mod access;
 mod audit;
-mod audit_scan;
+pub(super) mod audit_scan;
 mod backup;
 mod certificates;
 mod events;

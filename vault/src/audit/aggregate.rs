@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use tonic::Code;
+use vault_core::attribution::Note;
 use vault_core::places::LimitKey;
 use vault_core::token_bucket::{Rate, TokenBucket};
 
@@ -54,12 +55,15 @@ impl Aggregator {
         let is_known = lines.counted.contains_key(&kind) || lines.counted.len() < KINDS_MAX;
         let kind =
             if is_known { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
-        let index = record.index;
+        let (index, address) = (record.index, record.actor.address);
         let counted = lines.counted.entry(kind).or_insert_with(|| {
             let mut counted = Record { touched: Vec::new(), request: None, times: 0, ..record };
+            counted.actor.note = Note::NONE;
             (counted.actor.pid, counted.actor.call, counted.outcome) = (0, kind.0, kind.1);
             counted
         });
+        // Strangers come from any number of addresses.
+        counted.actor.address.take_if(|first| Some(*first) != address);
         counted.times = counted.times.saturating_add(1);
         // The last one: after a crash all up to it are known.
         counted.index = counted.index.max(index);
@@ -95,18 +99,7 @@ mod tests {
 
     fn record(call: u16) -> Record {
         let actor = Actor { uid: 1000, pid: 9, call, ..Actor::NOBODY };
-        Record {
-            number: 0,
-            at: Timestamp::default(),
-            actor,
-            attribution: None,
-            touched: vec![],
-            outcome: 0,
-            request: None,
-            index: 0,
-            issued: vec![],
-            times: 1,
-        }
+        Record::new(Timestamp::default(), actor, None)
     }
 
     // Case 55.

@@ -6,8 +6,9 @@
 //! lines, they are counted together: so nobody can fill memory, or push what others did out of the files, and none is missing.
 
 mod files;
+mod pages;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use fusefs::{File, OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::watch;
 use vault_core::id::{ObjectId, ServiceId, TaskId};
 use vault_core::time::Timestamp;
 use vault_core::token_bucket::{Rate, TokenBucket};
@@ -23,6 +23,7 @@ use vault_core::token_bucket::{Rate, TokenBucket};
 use crate::os::clock;
 use crate::supervisor::client::SupervisorClient;
 use files::Files;
+pub use pages::page;
 
 /// The folder of the files inside the state directory. It outlives the cluster that this node is in.
 pub const DIRECTORY: &str = "opens";
@@ -34,8 +35,6 @@ const TASK_LINES: usize = 32;
 /// Lines of one service, however often its tasks start anew: the files hold some 200,000. Past it, its opens of each object are
 /// counted together until there is a line for them.
 const SERVICE_LINES: Rate = Rate { burst: 1_000, every_secs: 10 };
-/// Records that are remembered for whoever looks.
-const TAIL_MAX: usize = 1_000;
 /// Bytes of a program's path.
 const PROGRAM_BYTES_MAX: usize = 256;
 /// In place of several users.
@@ -80,8 +79,6 @@ struct Shared {
     changed: Condvar,
     /// Whose files a subtree has.
     readers: Mutex<BTreeMap<SubtreeId, (TaskId, Option<ServiceId>)>>,
-    /// The number of the last record.
-    numbers: watch::Sender<u64>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -95,7 +92,6 @@ struct Waiting {
     lines: BTreeMap<TaskId, usize>,
     /// Of services, or of tasks of which none is known.
     services: BTreeMap<ObjectId, ServiceLines>,
-    tail: VecDeque<Opened>,
     is_ending: bool,
 }
 
@@ -188,9 +184,7 @@ impl OpenLog {
 
     /// Begins to write what was recorded so far, and all that comes, into files of a directory.
     pub fn write_to(&self, directory: &Path) -> std::io::Result<()> {
-        let (mut files, tail) = Files::open(directory, TAIL_MAX)?;
-        self.0.numbers.send_replace(files.number());
-        self.0.waiting.lock().tail = tail;
+        let mut files = Files::open(directory)?;
         let shared = Arc::clone(&self.0);
         let run = move || while shared.write(&mut files) {};
         let writer = std::thread::Builder::new().name("opens".to_owned()).spawn(run)?;
@@ -205,17 +199,6 @@ impl OpenLog {
         let writer = self.0.writer.lock().take();
         // A panic there was reported where it happened.
         writer.and_then(|writer| writer.join().ok());
-    }
-
-    /// Remembered records behind a number, oldest first.
-    pub fn since(&self, number: u64, limit: usize) -> Vec<Opened> {
-        let waiting = self.0.waiting.lock();
-        waiting.tail.iter().filter(|one| one.number > number).take(limit).cloned().collect()
-    }
-
-    /// Told of the number of the last record whenever there are more.
-    pub fn numbers(&self) -> watch::Receiver<u64> {
-        self.0.numbers.subscribe()
     }
 
     /// A process outside the task was given one of its files, as it may be.
@@ -263,14 +246,7 @@ impl Shared {
             return !is_ending;
         }
         let records = records.into_iter().map(|(what, (at, times))| (at, what, times));
-        let records = files.write(records);
-        let last = files.number();
-        let mut waiting = self.waiting.lock();
-        waiting.tail.extend(records);
-        let surplus = waiting.tail.len().saturating_sub(TAIL_MAX);
-        waiting.tail.drain(..surplus);
-        drop(waiting);
-        self.numbers.send_replace(last);
+        files.write(records);
         !is_ending
     }
 }

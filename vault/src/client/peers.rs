@@ -125,6 +125,11 @@ pub(crate) async fn logs(
     Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
 }
 
+/// For calls about another manager's audit. Like the output of tasks, they hold up nothing else.
+pub(crate) fn for_audit(dialer: &Dialer, addr: &str, node_id: &str) -> ManagersClient<Channel> {
+    ManagersClient::new(dialer.channel(addr, node_id, Lane::Output))
+}
+
 pub(crate) fn carried_to(keys: &Carried) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
 }
@@ -180,6 +185,6 @@ pub(crate) async fn report(channel: Channel) -> Result<Report, Status> {
 }
 
 /// What is shown on another node's terminal: one line, and not without end.
-fn line(text: &str) -> String {
+pub(crate) fn line(text: &str) -> String {
     text.chars().filter(|one| !one.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
 }

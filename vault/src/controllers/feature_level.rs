@@ -77,7 +77,13 @@ mod tests {
             batch_bytes: 64 << 10,
             ..log::Options::default()
         };
-        Limits { memory_budget: 1 << 20, space, log, meters: Arc::default() }
+        Limits {
+            memory_budget: 1 << 20,
+            space,
+            log,
+            meters: Arc::default(),
+            audit: crate::audit::Settings::default(),
+        }
     }
 
     // Cases 40, 49.

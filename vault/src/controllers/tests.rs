@@ -42,7 +42,13 @@ async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
     let folder = testing::folder();
     let space = Space::watch(folder.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
-    let limits = Limits { memory_budget: 1 << 20, space, log, meters: Arc::default() };
+    let limits = Limits {
+        memory_budget: 1 << 20,
+        space,
+        log,
+        meters: Arc::default(),
+        audit: crate::audit::Settings::default(),
+    };
     let founding =
         Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), autolock: false };
     let manager = Arc::new(init_cluster(folder.path(), founding, limits).await.unwrap());

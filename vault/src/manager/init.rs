@@ -176,6 +176,7 @@ impl Root {
             backups: Backups::default(),
             roots: Roots::default(),
             api_root: None,
+            audit: vault_core::audit::Heads::default(),
         };
         Ok(Self { cluster, key: document })
     }

@@ -105,6 +105,11 @@ impl ClusterHealth {
                 .and_then(|one| one.api_root.as_ref())
                 .is_some_and(|root| root.is_known_to_former),
             api: manager.meters().clients.facts(),
+            audit_findings: state
+                .cluster()
+                .map(|one| one.audit.findings.clone())
+                .unwrap_or_default(),
+            audit_sinks: manager.audit().sinks(),
             backups: state.cluster().map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),

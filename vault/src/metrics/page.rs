@@ -50,6 +50,7 @@ pub(super) async fn page(daemon: Arc<Daemon>) -> String {
         members(&mut text, &picture.managers);
         disk(&mut text, &manager, &picture);
         held(&mut text, &picture);
+        audit(&mut text, &picture);
         judged(&mut text, &picture);
         controllers(&mut text, &manager);
     }
@@ -244,6 +245,35 @@ fn disk(text: &mut Text, manager: &Manager, picture: &ClusterHealth) {
     text.histogram(
         of("coffer_flush_seconds", "How long the disk took to make a batch safe."),
         &samples,
+    );
+}
+
+fn audit(text: &mut Text, picture: &ClusterHealth) {
+    let facts = &picture.facts;
+    let recent = facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs));
+    text.gauge(
+        of(
+            "coffer_audit_findings",
+            "Audit logs that were cut off, rewritten or dropped too early within a week.",
+        ),
+        count(recent.count()),
+    );
+    let sinks: Vec<_> =
+        facts.audit_sinks.iter().map(|sink| ([("sink", sink.name)], sink)).collect();
+    let behind: Vec<_> =
+        sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.behind))).collect();
+    text.gauges(
+        of("coffer_audit_sink_behind_records", "Audit records that a sink has not taken yet."),
+        &behind,
+    );
+    let missed: Vec<_> =
+        sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.missed))).collect();
+    text.counters(
+        of(
+            "coffer_audit_sink_missed_total",
+            "Audit records that were dropped before a sink took them.",
+        ),
+        &missed,
     );
 }
 

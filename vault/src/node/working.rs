@@ -155,6 +155,7 @@ async fn stay(daemon: Weak<Daemon>, mut manager: Arc<Manager>) {
 
 async fn work(daemon: Weak<Daemon>, worker: Arc<Worker>, mut words: watch::Receiver<Word>) {
     let said = daemon.upgrade().map(|daemon| Said {
+        opens: daemon.config.state_dir.join(crate::audit::secret_access::DIRECTORY),
         described: daemon.described(),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });

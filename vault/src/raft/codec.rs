@@ -2,6 +2,7 @@
 //! names and IDs; an unknown action stops the node rather than being skipped.
 
 mod access;
+pub(crate) mod audit;
 mod backup;
 mod command;
 mod common;

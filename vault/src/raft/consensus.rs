@@ -146,8 +146,7 @@ impl Consensus {
             audit: start.audit.clone(),
             cluster: start.cluster,
         };
-        let mut watched: Vec<_> =
-            start.audit.pulse().map(|pulse| ("audit", pulse)).into_iter().collect();
+        let mut watched: Vec<_> = start.audit.pulses();
         let snapshots = Arc::clone(&shelf.folder);
         let machine = Machine::restore(shelf)?;
         let (views, events) = (machine.views(), machine.events());

@@ -12,7 +12,7 @@ use prost::Message;
 use proto::stored::{self, snapshot_record::Record};
 use tokio::sync::watch;
 use vault_core::command::{Actor, Applied, Command, Outcome};
-use vault_core::event::Event;
+use vault_core::event::{Event, EventAction};
 use vault_core::id::ClusterId;
 use vault_core::pending_actions::PendingActions;
 #[cfg(debug_assertions)]
@@ -23,7 +23,7 @@ use vault_core::state::{Restoring, State};
 use super::codec::{self, CodecError};
 use super::events::Events;
 use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, position};
-use crate::audit::{Audit, Written};
+use crate::audit::{self, Audit, Removed};
 use crate::os::entropy;
 use crate::os::simulation;
 use crate::storage::folder::{self, FileReader, Folder};
@@ -190,12 +190,12 @@ impl Machine {
 #[derive(Default)]
 pub(super) struct Done {
     events: Vec<Event>,
-    audited: Vec<(Written, u32)>,
+    audited: Vec<audit::Record>,
 }
 
 impl Done {
     /// What is to be recorded of them.
-    pub(super) fn audited(self) -> Vec<(Written, u32)> {
+    pub(super) fn audited(self) -> Vec<audit::Record> {
         self.audited
     }
 }
@@ -242,8 +242,21 @@ impl View {
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // A certificate that nobody asked for by a call is told, too.
         if let Some(actor) = actor.or_else(|| (!issued.is_empty()).then_some(Actor::NOBODY)) {
-            let written = Written { index, at, request, actor, attribution, touched, issued };
-            done.audited.push((written, Audit::code_of(&outcome)));
+            let removed = events.iter().filter(|event| event.action == EventAction::Remove);
+            let removed = removed.map(|one| Removed {
+                kind: one.kind,
+                id: one.id,
+                name: one.name.to_string(),
+            });
+            done.audited.push(audit::Record {
+                index,
+                request: request.map(|id| id.0),
+                outcome: Audit::code_of(&outcome),
+                touched,
+                issued,
+                removed: removed.collect(),
+                ..audit::Record::new(at, actor, attribution)
+            });
         }
         done.events.extend(events);
         outcome

@@ -14,7 +14,6 @@ use vault_core::recovery::next_epoch;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
 
-use crate::audit::Audit;
 use crate::manager::{AUDIT, AUDIT_MARK, CLUSTER, DRAFT, Files, LOG, LOG_MARK, Limits, Manager};
 use crate::manager::{CallError, ManagerError, remove_draft};
 use crate::os::clock;
@@ -118,17 +117,27 @@ async fn make(
 
 /// What the new cluster has from the old one as it is: the records of who called what, among others.
 fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to.join(AUDIT))?;
-    for entry in fs::read_dir(from.join(AUDIT))? {
-        let entry = entry?;
-        fs::hard_link(entry.path(), to.join(AUDIT).join(entry.file_name()))?;
-    }
+    link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
     // Workers that were away follow this manager's keys by them.
     match fs::hard_link(from.join(rollovers::NAME), to.join(rollovers::NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(_) | Ok(()) => Ok(()),
     }
+}
+
+fn link_all(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let link = if entry.file_type()?.is_dir() {
+            link_all
+        } else {
+            |from: &Path, to: &Path| fs::hard_link(from, to)
+        };
+        link(&entry.path(), &to.join(entry.file_name()))?;
+    }
+    Ok(())
 }
 
 /// The store in a folder. Its keys are its own copy, so that they go with it.
@@ -140,20 +149,16 @@ fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewCl
         let mark = MarkFile { folder: Arc::clone(folder), name: mark.to_owned() };
         Ok(log::Place { folder: folder.folder(name)?, mark })
     };
-    let audit_key = LogKey {
-        context: [context.as_slice(), AUDIT.as_bytes()].concat(),
-        disk_key: Arc::clone(&disk_key),
-    };
-    let fault = Box::new(|fault| crate::os::fail_stop::after_disk_fault(&fault));
-    let audit = Audit::open(place(AUDIT, AUDIT_MARK)?, audit_key, fault);
-    let keys = Keys::new(own.keyring, Arc::clone(folder), Arc::clone(&disk_key), context.clone());
+    let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
+    let audit = crate::manager::audit::open(folder, &log_key, limits.audit.clone())?;
+    let keys = Keys::new(own.keyring, Arc::clone(folder), disk_key, context);
     Ok(Store {
         cluster: files.membership.cluster,
         keys: Arc::new(keys),
-        log_key: LogKey { context, disk_key },
+        log_key,
         log_place: place(LOG, LOG_MARK)?,
         log_options: limits.log,
         snapshot_folder: folder.folder(crate::manager::SNAPSHOTS)?,
-        audit: audit.map_err(ManagerError::Audit)?,
+        audit,
     })
 }

@@ -47,28 +47,22 @@ impl Events for Answers {
 
 #[tonic::async_trait]
 impl Audit for Answers {
-    type TailStream = Sent<v1::AuditRecord>;
-    type OpensStream = Sent<v1::OpenedRecord>;
+    type QueryStream = Sent<v1::AuditAnswer>;
 
-    async fn tail(&self, request: Request<v1::TailAuditRequest>) -> Answer<Self::TailStream> {
-        let v1::TailAuditRequest { limit, follow: _, changes: _ } = request.into_inner();
-        let limit = if limit == 0 { 100 } else { usize::try_from(limit).expect("it fits") };
-        let kept = self.kept();
-        let first = kept.records.len().saturating_sub(limit);
-        answer(sent(kept.records.iter().skip(first).cloned().collect(), true))
+    async fn query(&self, _: Request<v1::AuditQuery>) -> Answer<Self::QueryStream> {
+        let records = self.kept().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
+        answer(sent(records.map(|one| v1::AuditAnswer { answer: Some(one) }).collect(), true))
     }
 
-    async fn opens(&self, _: Request<v1::TailOpensRequest>) -> Answer<Self::OpensStream> {
-        answer(sent(self.kept().opens.clone(), true))
-    }
-
+    /// As an older daemon's answer reads.
     async fn verify(&self, _: Request<v1::VerifyAuditRequest>) -> Answer<v1::VerifyAuditResponse> {
-        let kept = self.kept();
-        answer(v1::VerifyAuditResponse {
-            records: u64::try_from(kept.records.len()).expect("it fits"),
-            first: kept.records.first().map_or(0, |record| record.number),
-            last: kept.records.last().map_or(0, |record| record.number),
-            broken: kept.broken.clone(),
-        })
+        answer(v1::VerifyAuditResponse::default())
+    }
+
+    async fn checkpoint(
+        &self,
+        _: Request<v1::CheckpointRequest>,
+    ) -> Answer<v1::CheckpointResponse> {
+        answer(v1::CheckpointResponse::default())
     }
 }

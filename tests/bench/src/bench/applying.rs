@@ -140,6 +140,7 @@ fn cluster() -> Action {
         unlock_key: None,
         lock_version: 0,
         api_root: None,
+        audit: vault_core::audit::Heads::default(),
         roots: vault_core::root::Roots::default(),
         backups: vault_core::backups::Backups::default(),
     };

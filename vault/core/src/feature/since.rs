@@ -23,6 +23,7 @@ pub fn since(action: &Action) -> Level {
         Action::Access(step) => of_access(step),
         Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
         Action::Reenroll(..) => RETURNS,
+        Action::Audit(_) => PIPELINES,
         Action::EndFormerKeys(..) => KEYS_END,
         Action::ConfirmNode(..) => RIGHTS,
         Action::Create(_, objects) if objects.iter().any(|object| object.driver.is_some()) => {

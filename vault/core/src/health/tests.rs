@@ -36,6 +36,8 @@ fn healthy() -> Facts {
         backups: Backups::default(),
         silent_engines: vec![],
         api: ApiFacts::default(),
+        audit_findings: Vec::new(),
+        audit_sinks: Vec::new(),
         stored_certificates: Vec::new(),
         services: ServiceTroubles::default(),
         told: Vec::new(),

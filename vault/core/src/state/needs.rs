@@ -70,6 +70,7 @@ impl State {
             | Action::UseEpoch(_)
             | Action::DropEpochsBefore(_)
             | Action::Reseal(_)
+            | Action::Audit(_)
             | Action::RaiseLevel(_)
             | Action::AdmitNode(_)
             | Action::RenewNode(..)

@@ -83,6 +83,7 @@ pub(crate) fn create_cluster() -> Action {
         backups: crate::backups::Backups::default(),
         roots: crate::root::Roots::default(),
         api_root: None,
+        audit: crate::audit::Heads::default(),
     };
     let node = Node {
         id: NodeId::from_entropy(entropy(2)),

@@ -1,5 +1,6 @@
 //! A worker's session with whoever leads: held while it lasts, and begun anew through any manager.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,6 +73,8 @@ enum LostError {
 #[derive(Clone)]
 pub(crate) struct Said {
     pub described: Described,
+    /// Where its records of opens are.
+    pub opens: PathBuf,
     /// Since when its Docker Engine does not answer.
     pub engine_silent_since: watch::Receiver<Option<Timestamp>>,
 }
@@ -230,7 +233,7 @@ async fn hold(
     let _speaking = Speaking::begin(worker, session.reporter());
     // Ends with this.
     let mut output = JoinSet::new();
-    output.spawn(tell_output(Arc::clone(worker), peer.addr.clone()));
+    output.spawn(tell_output(Arc::clone(worker), peer.addr.clone(), said.opens.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
@@ -270,13 +273,18 @@ async fn hold(
     }
 }
 
-/// What tasks write goes over a connection of its own: whoever reads it slowly holds up nothing else.
-async fn tell_output(worker: Arc<Worker>, addr: String) {
+/// What tasks write and open goes over a connection of its own: whoever reads it slowly holds up nothing else.
+async fn tell_output(worker: Arc<Worker>, addr: String, opens: PathBuf) {
     let Ok(client) = worker.client() else { return };
     match dial_once(client, &addr, LEADER).await {
         Ok(channel) => {
             let (logs, works) = (worker.logs().clone(), worker.assigned.works());
-            crate::agent::log_output::serve(channel, logs, works).await;
+            let output = crate::agent::log_output::serve(channel.clone(), logs, works);
+            if let ((), Err(status)) =
+                tokio::join!(output, crate::client::audit::serve(channel, opens))
+            {
+                tracing::debug!(error = status.message(), "nobody hears who opens secrets here");
+            }
         }
         Err(error) => {
             let error = crate::os::error_chain::chain(&error);

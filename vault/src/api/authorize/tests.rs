@@ -27,7 +27,13 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         listen: "127.0.0.1:2377".parse().unwrap(),
         advertise: None,
         managers: Vec::new(),
-        limits: Limits { memory_budget: 1 << 20, space, log, meters: Arc::default() },
+        limits: Limits {
+            memory_budget: 1 << 20,
+            space,
+            log,
+            meters: Arc::default(),
+            audit: crate::audit::Settings::default(),
+        },
         is_rootless: false,
         engine: None,
         docker_host: None,
@@ -103,12 +109,16 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
     }
     let audit = daemon.manager().unwrap().audit().clone();
     audit.flush().unwrap();
-    let records = audit.tail(usize::MAX, false);
-    let seen: Vec<_> = records
+    let records = crate::audit::tests::all(&audit);
+    let mut seen: Vec<_> = records
         .iter()
         .filter(|record| record.index == 0)
-        .map(|record| (record.actor.uid, record.actor.pid, record.actor.call, record.outcome))
+        .flat_map(|one| {
+            (0..one.times).map(|_| (one.actor.uid, one.actor.pid, one.actor.call, one.outcome))
+        })
         .collect();
+    seen.sort_unstable();
+    records_wanted.sort_unstable();
     assert_eq!(seen, records_wanted);
     daemon.end().await;
 }

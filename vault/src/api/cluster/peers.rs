@@ -12,7 +12,7 @@ use vault_core::manager_list::ListedManager;
 use vault_core::node::is_one_word;
 
 use super::callers::{caller, claim_of, recorded};
-use super::reports;
+use super::{audit, reports};
 use crate::api::operator::logs;
 use crate::client::peers::{carried_from, carried_to, listed_to, rollovers_from};
 use crate::controllers::manager_address;
@@ -132,6 +132,31 @@ impl Managers for Daemon {
         request: Request<v1::ReportRequest>,
     ) -> Result<Response<v1::ReportResponse>, Status> {
         Ok(Response::new(reports::answer(self, &request)?))
+    }
+
+    async fn read_audit(
+        &self,
+        request: Request<v1::AuditPageRequest>,
+    ) -> Result<Response<v1::AuditPage>, Status> {
+        let manager = self.for_manager(&request)?;
+        Ok(Response::new(self.audit_page(&manager, request.into_inner()).await?))
+    }
+
+    async fn check_audit(
+        &self,
+        request: Request<v1::CheckAuditRequest>,
+    ) -> Result<Response<v1::CheckAuditResponse>, Status> {
+        let manager = self.for_manager(&request)?;
+        Ok(Response::new(audit::check(manager, request.into_inner().numbers).await?))
+    }
+
+    async fn publish_audit(
+        &self,
+        request: Request<v1::PublishAuditRequest>,
+    ) -> Result<Response<v1::PublishAuditResponse>, Status> {
+        let published = self.for_manager(&request)?.publish_audit().await;
+        published.map_err(|error| Status::unavailable(crate::os::error_chain::chain(&error)))?;
+        Ok(Response::new(v1::PublishAuditResponse {}))
     }
 
     type LogsStream = logs::Chunks;

@@ -1,57 +1,64 @@
-//! `Audit`: who called what.
+//! `Audit`: questions about the records of all nodes, and whether those are whole. `nodes` gets pages from wherever they are,
+//! `merge` makes one sequence of them, and `query` says which are wanted, and sends them.
 
-use pki::client::Holder;
-use pki::issued::{Record as Issued, Subject};
+mod merge;
+mod names;
+mod nodes;
+mod query;
+mod verify;
+
+use std::sync::Arc;
+
 use proto::v1;
 use proto::v1::audit_server::Audit as AuditService;
 use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use vault_core::access::{AccessRefusal, Call, Kind, Rights, Verb};
-use vault_core::attribution::Attribution;
-use vault_core::limits::{PAGE_DEFAULT, PAGE_MAX};
+use vault_core::access::{Kind, Verb};
 
 use super::audit_scan::scan;
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert;
-use crate::audit::secret_access::{self, OpenLog, Opened, What};
-use crate::audit::{Audit, Record};
+use crate::audit::{Audit, secret_access};
+use crate::client::audit::{Files, OPENS};
 use crate::node::Daemon;
+use nodes::Nodes;
+use query::Query;
 
-/// Records that wait for a slow reader.
+/// Answers that wait for a slow reader.
 const WAITING_MAX: usize = 8;
 
 #[tonic::async_trait]
 impl AuditService for Daemon {
-    type TailStream = Answers<v1::AuditRecord>;
-    type OpensStream = Answers<v1::OpenedRecord>;
+    type QueryStream = Answers<v1::AuditAnswer>;
 
-    async fn tail(
+    async fn query(
         &self,
-        request: Request<v1::TailAuditRequest>,
-    ) -> Result<Response<Self::TailStream>, Status> {
-        let reader = Reader::of(self, &request)?;
-        let v1::TailAuditRequest { limit, follow, changes } = request.into_inner();
-        let wanted = Wanted { limit: bounded(limit), follow, is_of_changes: changes };
+        request: Request<v1::AuditQuery>,
+    ) -> Result<Response<Self::QueryStream>, Status> {
+        let (reader, is_root) = (Reader::of(self, &request), convert::is_owner(&request));
+        let asked = request.into_inner();
+        let is_of_own_opens = asked.logs == [OPENS] && asked.node == nodes::SELF;
+        // A worker knows no bindings.
+        let reader = if is_of_own_opens { reader.ok() } else { Some(reader?) };
+        let audit =
+            reader.as_ref().map_or_else(Audit::none, |reader| reader.manager.audit().clone());
+        let files = Files { audit: audit.clone(), opens: self.opens()? };
+        spawn_blocking(move || audit.sync())
+            .await
+            .map_err(|error| Status::internal(error.to_string()))??;
+        let nodes =
+            Nodes { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
+        let query = Query::parse(asked, nodes).await?;
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(send(reader.manager.audit().clone(), wanted, sender));
-        Ok(Response::new(reader.while_allowed(ReceiverStream::new(waiting), reads_audit)))
-    }
-
-    async fn opens(
-        &self,
-        request: Request<v1::TailOpensRequest>,
-    ) -> Result<Response<Self::OpensStream>, Status> {
-        let reader = Reader::of(self, &request);
-        let v1::TailOpensRequest { limit, follow } = request.into_inner();
-        let (opens, _) = self.opens()?;
-        let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(tell_opens(opens, bounded(limit), follow, sender));
-        let records = ReceiverStream::new(waiting);
+        tokio::spawn(query.answer(sender));
+        let answers = ReceiverStream::new(waiting);
         Ok(Response::new(match reader {
-            Ok(reader) => reader.while_allowed(records, reads_audit),
-            // A worker knows no bindings.
-            Err(_) => Box::pin(records),
+            Some(reader) => {
+                reader.while_allowed(answers, |rights| rights.require_some(Verb::Read, Kind::Audit))
+            }
+            None => Box::pin(answers),
         }))
     }
 
@@ -59,160 +66,37 @@ impl AuditService for Daemon {
         &self,
         request: Request<v1::VerifyAuditRequest>,
     ) -> Result<Response<v1::VerifyAuditResponse>, Status> {
-        let is_owner = convert::is_owner(&request);
-        let verified = if request.into_inner().opens {
-            let (_, directory) = self.opens()?;
-            scan(is_owner, move |is_wanted| secret_access::verify(&directory, is_wanted)).await?
-        } else {
-            let manager = self.manager()?;
-            let verified = scan(is_owner, move |is_wanted| manager.audit().verify(is_wanted));
-            verified.await?.map_err(|error| error.to_string())
-        };
-        Ok(Response::new(match verified {
-            Ok((first, last)) => v1::VerifyAuditResponse {
-                // Numbers begin with 1.
-                records: if last == 0 { 0 } else { (last + 1).saturating_sub(first) },
+        let is_root = convert::is_owner(&request);
+        let v1::VerifyAuditRequest { opens, checkpoints } = request.into_inner();
+        if !opens {
+            let _place = super::audit_scan::place(is_root)?;
+            return Ok(Response::new(verify::managers(&self.manager()?, &checkpoints).await?));
+        }
+        let directory = self.opens()?;
+        let verified = scan(is_root, move |is_wanted| secret_access::verify(&directory, is_wanted));
+        let mut answer = v1::VerifyAuditResponse::default();
+        match verified.await? {
+            Ok((first, last)) => answer.logs.push(v1::VerifiedLog {
+                hostname: crate::os::hostname(),
+                log: OPENS.to_owned(),
                 first,
+                first_at: 0,
                 last,
-                broken: String::new(),
-            },
-            Err(broken) => v1::VerifyAuditResponse { broken, ..v1::VerifyAuditResponse::default() },
-        }))
-    }
-}
-
-fn reads_audit(rights: &Rights) -> Result<(), AccessRefusal> {
-    rights.require_some(Verb::Read, Kind::Audit)
-}
-
-fn bounded(limit: u32) -> usize {
-    match usize::try_from(limit).unwrap_or(PAGE_MAX) {
-        0 => PAGE_DEFAULT,
-        limit => limit.min(PAGE_MAX),
-    }
-}
-
-async fn tell_opens(
-    opens: OpenLog,
-    limit: usize,
-    follow: bool,
-    reader: mpsc::Sender<Result<v1::OpenedRecord, Status>>,
-) {
-    let mut numbers = opens.numbers();
-    let mut batch = opens.since(0, usize::MAX);
-    let surplus = batch.len().saturating_sub(limit);
-    batch.drain(..surplus);
-    let mut last = *numbers.borrow_and_update();
-    loop {
-        for record in batch {
-            last = last.max(record.number);
-            if reader.send(Ok(opened(record))).await.is_err() {
-                return;
+                whole: true,
+                node: String::new(),
+            }),
+            Err(broken) => {
+                answer.problems.push(format!("the records of opens are not whole: {broken}"));
             }
         }
-        if !follow {
-            return;
-        }
-        tokio::select! {
-            next = numbers.wait_for(|number| *number > last) => if next.is_err() { return },
-            () = reader.closed() => return,
-        }
-        batch = opens.since(last, WAITING_MAX);
+        Ok(Response::new(answer))
     }
-}
 
-fn opened(record: Opened) -> v1::OpenedRecord {
-    let Opened { number, at, what, times } = record;
-    let What { task, service, object, version, pid, uid, program, is_refused } = what;
-    v1::OpenedRecord {
-        number,
-        at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
-        task: task.to_string(),
-        service: service.map_or_else(String::new, |service| service.to_string()),
-        object,
-        version: u32::try_from(version).unwrap_or(u32::MAX),
-        pid,
-        uid,
-        program,
-        refused: is_refused,
-        times,
-    }
-}
-
-/// What of the audit somebody wants to see.
-#[derive(Clone, Copy)]
-struct Wanted {
-    limit: usize,
-    follow: bool,
-    is_of_changes: bool,
-}
-
-async fn send(audit: Audit, wanted: Wanted, reader: mpsc::Sender<Result<v1::AuditRecord, Status>>) {
-    let Wanted { limit, follow, is_of_changes } = wanted;
-    let Some(mut numbers) = audit.numbers() else { return };
-    let mut last = *numbers.borrow_and_update();
-    let mut batch = audit.tail(limit, is_of_changes);
-    loop {
-        for record in batch {
-            last = last.max(record.number);
-            if reader.send(Ok(message(&record))).await.is_err() {
-                return;
-            }
-        }
-        if !follow {
-            return;
-        }
-        let newest = tokio::select! {
-            next = numbers.wait_for(|number| *number > last) => match next {
-                Ok(newest) => *newest,
-                Err(_) => return,
-            },
-            () = reader.closed() => return,
-        };
-        batch = audit.since(last, WAITING_MAX, is_of_changes).unwrap_or_default();
-        if batch.len() < WAITING_MAX {
-            // What is not wanted is not waited for again.
-            last = newest;
-        }
-    }
-}
-
-/// Whom a certificate is for, if not for an authority.
-fn node(issued: &Issued) -> Option<String> {
-    match &issued.facts.subject {
-        Subject::Node { id, .. } => Some(id.clone()),
-        Subject::Authority | Subject::Unread => None,
-    }
-}
-
-fn message(record: &Record) -> v1::AuditRecord {
-    let client = record.actor.client.as_deref();
-    let call = Call::path_of_number(record.actor.call);
-    let objects = record.touched.iter().map(ToString::to_string);
-    // Where nobody called, the nodes that got certificates say what it is about.
-    let issued = record.issued.iter().filter(|_| call.is_none()).filter_map(|one| node(one));
-    let hex = |id: &[u8; 16]| id.map(|byte| format!("{byte:02x}")).concat();
-    let Attribution { identity, login, binding, detail, .. } =
-        record.attribution.as_deref().cloned().unwrap_or_default();
-    v1::AuditRecord {
-        identity,
-        login,
-        binding,
-        detail,
-        address: record.actor.address.map_or_else(String::new, |one| one.to_string()),
-        note: record.actor.note.as_str().to_owned(),
-        number: record.number,
-        at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
-        uid: record.actor.uid,
-        pid: record.actor.pid,
-        call: call.unwrap_or_default().to_owned(),
-        objects: objects.chain(issued).collect(),
-        outcome: record.outcome,
-        request_id: record.request.as_ref().map_or_else(String::new, hex),
-        index: record.index,
-        node: record.actor.node.as_ref().map_or_else(String::new, ToString::to_string),
-        times: record.times,
-        client: client.map_or_else(String::new, |client| client.name().to_owned()),
-        client_serial: client.map_or_else(String::new, Holder::serial_text),
+    async fn checkpoint(
+        &self,
+        request: Request<v1::CheckpointRequest>,
+    ) -> Result<Response<v1::CheckpointResponse>, Status> {
+        let _place = super::audit_scan::place(convert::is_owner(&request))?;
+        Ok(Response::new(verify::checkpoints(&self.manager()?).await?))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
@@ -11,11 +11,21 @@ use tonic::Status;
 static OF_OTHERS: Semaphore = Semaphore::const_new(1);
 
 /// Reads on a thread of its own. `read` is given what tells whether its caller still waits.
-pub(super) async fn scan<T: Send + 'static>(
+pub(in crate::api) async fn scan<T: Send + 'static>(
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
     scan_in(&OF_OTHERS, is_owner, read).await
+}
+
+/// The same place, for a call that has other managers read.
+pub(super) fn place(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
+    place_in(&OF_OTHERS, is_owner)
+}
+
+fn place_in(places: &Semaphore, is_owner: bool) -> Result<Option<SemaphorePermit<'_>>, Status> {
+    let busy = |_| Status::resource_exhausted("another audit is being read: try again later");
+    (!is_owner).then(|| places.try_acquire().map_err(busy)).transpose()
 }
 
 async fn scan_in<T: Send + 'static>(
@@ -23,8 +33,7 @@ async fn scan_in<T: Send + 'static>(
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let busy = |_| Status::resource_exhausted("another audit is being read: try again later");
-    let place = if is_owner { None } else { Some(places.try_acquire().map_err(busy)?) };
+    let place = place_in(places, is_owner)?;
     // Dropped with this future, which ends with the call.
     let caller = Arc::new(());
     let waits = Arc::downgrade(&caller);

@@ -1,7 +1,6 @@
 //! The files of records: lines of JSON, each with a digest of itself and of all before it. The newest is `opens.jsonl`;
 //! `opens.1.jsonl` is the one before.
 
-use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,7 +16,7 @@ use super::{Opened, What};
 /// A file that is longer is followed by another one.
 const FILE_BYTES: u64 = 8 << 20;
 /// Files that are kept: some half a million records.
-const FILES_KEPT: usize = 16;
+pub(super) const FILES_KEPT: usize = 16;
 /// What the first line builds on.
 const CHAIN_START: &str = "";
 
@@ -31,7 +30,7 @@ pub(super) struct Files {
     lost: u64,
 }
 
-fn path(directory: &Path, age: usize) -> PathBuf {
+pub(super) fn path(directory: &Path, age: usize) -> PathBuf {
     directory.join(if age == 0 { "opens.jsonl".to_owned() } else { format!("opens.{age}.jsonl") })
 }
 
@@ -40,10 +39,9 @@ fn open(directory: &Path) -> io::Result<File> {
 }
 
 impl Files {
-    /// Goes on behind what is there. Gives the last records, too.
-    pub(super) fn open(directory: &Path, tail_max: usize) -> io::Result<(Self, VecDeque<Opened>)> {
+    /// Goes on behind what is there.
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
-        let mut tail = VecDeque::new();
         let (mut number, mut chain) = (0, CHAIN_START.to_owned());
         for age in [1, 0] {
             let Ok(file) = File::open(path(directory, age)) else { continue };
@@ -51,10 +49,7 @@ impl Files {
             let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
             for (record, digest) in lines.filter_map(|line| read(&line)) {
                 (number, chain) = (record.number, digest);
-                tail.push_back(record);
             }
-            let surplus = tail.len().saturating_sub(tail_max);
-            tail.drain(..surplus);
         }
         let mut file = open(directory)?;
         let mut bytes = file.metadata()?.len();
@@ -64,12 +59,7 @@ impl Files {
             bytes += u64::from(file.write_all(b"\n").is_ok());
         }
         let directory = directory.to_owned();
-        Ok((Self { directory, file, bytes, number, chain, lost: 0 }, tail))
-    }
-
-    /// The number of the last record.
-    pub(super) fn number(&self) -> u64 {
-        self.number
+        Ok(Self { directory, file, bytes, number, chain, lost: 0 })
     }
 
     /// Numbers records and writes them. What the disk does not take is counted and said.
@@ -153,7 +143,7 @@ fn chained(before: &str, line: &str) -> String {
 }
 
 /// A record and the digest that it came with.
-fn read(line: &[u8]) -> Option<(Opened, String)> {
+pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let text = |name: &str| line.get(name)?.as_str();
     let number = |name: &str| line.get(name)?.as_u64();

@@ -1,6 +1,8 @@
 //! Records from the hook to the files and back.
 
 use super::*;
+use crate::audit::Filter;
+use crate::audit::tests::all_pages;
 use crate::testing;
 
 fn what(pid: u32, program: &str) -> What {
@@ -20,13 +22,40 @@ fn record(pid: u32) -> (Timestamp, What, u64) {
     (Timestamp::from_nanos(5), what(pid, "/bin/\"x\"\n"), 7)
 }
 
+fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<Opened> {
+    all_pages(is_backwards, |span| page(directory, filter, span).unwrap())
+}
+
+#[test]
+fn pages_find_opens_in_all_files_either_way() {
+    let (folder, object) = (testing::folder(), ObjectId::from_entropy([9; 17]));
+    let mut written = Vec::new();
+    for age in [2, 1, 0] {
+        let mut files = Files::open(folder.path()).unwrap();
+        let wanted = |pid| What { object: object.to_string(), ..what(pid, "/bin/cat") };
+        let opens = (0..60)
+            .map(|pid| if pid % 3 == 0 { (record(pid).0, wanted(pid), 1) } else { record(pid) });
+        written.extend(files.write(opens).into_iter().filter(|one| one.what.pid % 3 == 0));
+        let older = [(1, 2), (0, 1)].into_iter().filter(|_| age > 0);
+        older.for_each(|(from, to)| {
+            drop(std::fs::rename(files::path(folder.path(), from), files::path(folder.path(), to)));
+        });
+    }
+    let filter = Filter { objects: vec![object], ..Filter::default() };
+    assert_eq!((paged(folder.path(), &filter, false), written.len()), (written.clone(), 60));
+    written.reverse();
+    assert_eq!(paged(folder.path(), &filter, true), written);
+    let of_nobody = Filter { who: vec!["nobody".into()], ..filter };
+    assert_eq!(paged(folder.path(), &of_nobody, false), []);
+}
+
 #[test]
 fn records_come_back_in_order_and_count_on() {
     let folder = testing::folder();
     let mut written = Vec::new();
     for round in 0..3 {
-        let (mut files, tail) = Files::open(folder.path(), 10).unwrap();
-        assert_eq!(Vec::from(tail), written, "{round}");
+        let mut files = Files::open(folder.path()).unwrap();
+        assert_eq!(paged(folder.path(), &Filter::default(), false), written, "{round}");
         written.extend(files.write([record(1), record(round + 2)].into_iter()));
     }
     assert_eq!(written.iter().map(|one| one.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
@@ -39,7 +68,7 @@ fn records_come_back_in_order_and_count_on() {
 fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
     let folder = testing::folder();
     let path = folder.path().join("opens.jsonl");
-    let (mut files, _) = Files::open(folder.path(), 10).unwrap();
+    let mut files = Files::open(folder.path()).unwrap();
     files.write((1..5).map(record));
     drop(files);
     let whole = std::fs::read_to_string(&path).unwrap();
@@ -54,7 +83,7 @@ fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
         assert_eq!(verify(folder.path(), &|| true).is_ok(), is_whole, "{changed}");
     }
     // Behind a line that an outage cut it goes on.
-    let (mut files, _) = Files::open(folder.path(), 10).unwrap();
+    let mut files = Files::open(folder.path()).unwrap();
     assert_eq!(files.write([record(9)].into_iter())[0].number, 4);
     assert_eq!(verify(folder.path(), &|| true), Ok((1, 4)));
 }

@@ -7,6 +7,7 @@ use pki::rotation::Generation;
 use proto::stored::{self, command::Action as Stored};
 use vault_core::access::Caller;
 use vault_core::attribution::Note;
+use vault_core::audit::Step as AuditStep;
 use vault_core::command::{
     Action, Actor, Command, CreateCluster, DestroyVersion, NewObject, NewVersion, RaiseLevel,
     Resealed, SealedAt, TaskChange, TaskReport, UpdateObject, UseEpoch,
@@ -27,7 +28,7 @@ use super::common::{
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to};
 use super::{
-    CodecError, access, backup, digest_from, digest_to, level_from, level_to, needed, root,
+    CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
     service, token,
 };
 
@@ -151,6 +152,7 @@ fn action_to(action: &Action) -> Stored {
         Action::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
         Action::RedeemTicket(redeem) => Stored::RedeemTicket(token::redeem_to(redeem)),
         Action::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
+        Action::Audit(step) => audit::step_to(step),
         Action::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
         Action::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
         Action::Backup(step) => backup::step_to(step),
@@ -246,11 +248,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
             Action::Rollback(class_from(rollback.class)?, ids)
         }
-        Stored::DestroyVersion(one) => {
-            let (id, number, is_forced) = (ObjectId::parse(&one.id)?, one.number, one.force);
-            let class = class_from(one.class)?;
-            Action::DestroyVersion(class, DestroyVersion { id, number, is_forced })
-        }
+        Stored::DestroyVersion(one) => destroy_from(one)?,
         Stored::Update(update) => Action::Update(class_from(update.class)?, update_from(update)?),
         Stored::CreateService(service) => service::create_from(service)?,
         Stored::UpdateService(update) => Action::UpdateService(service::update_from(update)?),
@@ -289,6 +287,8 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::RevokeToken(id) => Action::RevokeToken(TokenId::parse(&id)?),
         Stored::SetAutolock(set) => Action::SetAutolock(autolock_from(set)?),
         Stored::RotateUnlockKey(key) => Action::RotateUnlockKey(sealed_from(Some(key))?),
+        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
+        Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
         Stored::SetBackups(set) => Action::Backup(backup::set_from(set)?),
         Stored::AskBackup(node) => Action::Backup(backup::ask_from(&node)?),
         Stored::ReportBackup(report) => Action::Backup(backup::report_from(report)?),
@@ -299,6 +299,11 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::Read(read) => Action::Read(versions_from(read)?),
     })
+}
+
+fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
+    let (id, number, is_forced) = (ObjectId::parse(&one.id)?, one.number, one.force);
+    Ok(Action::DestroyVersion(class_from(one.class)?, DestroyVersion { id, number, is_forced }))
 }
 
 /// Every one of them, or the first that does not read.

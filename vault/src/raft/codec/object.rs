@@ -25,7 +25,8 @@ use super::node::{node_from, node_to};
 use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
 use super::{
-    CodecError, access, backup, digest_from, digest_to, level_from, level_to, needed, root, token,
+    CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
+    token,
 };
 
 /// The objects of a state, as records of a snapshot.
@@ -161,6 +162,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
         backups: backup::backups_to(&cluster.backups),
         roots: root::roots_to(&cluster.roots),
         api_root: cluster.api_root.as_ref().map(access::api_root_to),
+        audit: audit::heads_to(&cluster.audit),
     }
 }
 
@@ -182,6 +184,7 @@ pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecErr
         backups: cluster.backups.map(backup::backups_from).transpose()?.unwrap_or_default(),
         roots,
         api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
+        audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
     })
 }
 

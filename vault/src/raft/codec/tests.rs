@@ -77,6 +77,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             unlock_key: None,
             lock_version: 0,
             api_root: None,
+            audit: vault_core::audit::Heads::default(),
             backups: Backups::default(),
             roots: Roots::default(),
         },

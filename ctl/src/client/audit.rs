@@ -1,0 +1,54 @@
+//! The calls of `Audit`. Its messages are shown as they are, so they are the commands' own types.
+
+use proto::v1;
+use proto::v1::audit_client::AuditClient;
+use tonic::Code;
+
+use super::CallError;
+use super::Client;
+use super::streams::Answers;
+use crate::limits::VERIFY_DEADLINE;
+
+pub(crate) use v1::audit_answer::Answer;
+pub(crate) use v1::{AuditCursor, AuditObject, AuditQuery, AuditRecord, VerifiedLog};
+
+impl Client {
+    /// Records, and what is to be said of them. An answer of a kind that is not known here is none.
+    pub(crate) async fn audit(
+        &self,
+        query: AuditQuery,
+    ) -> Result<Answers<v1::AuditAnswer, Option<Answer>>, CallError> {
+        let (mut audit, follow) = (AuditClient::new(self.channel.clone()), query.follow);
+        let stream = self.ask_within(VERIFY_DEADLINE, audit.query(query)).await?;
+        // A search may go through all records before it finds one.
+        Ok(Answers::new(&self.host, stream, follow, |one| Ok(one.answer))
+            .patient_for(VERIFY_DEADLINE))
+    }
+
+    /// Has the managers read all their records.
+    pub(crate) async fn verify_audit(
+        &self,
+        opens: bool,
+        checkpoints: Vec<String>,
+    ) -> Result<v1::VerifyAuditResponse, CallError> {
+        let mut audit = AuditClient::new(self.channel.clone());
+        self.ask_within(
+            VERIFY_DEADLINE,
+            audit.verify(v1::VerifyAuditRequest { opens, checkpoints }),
+        )
+        .await
+    }
+
+    pub(crate) async fn checkpoint_audit(&self) -> Result<v1::CheckpointResponse, CallError> {
+        let mut audit = AuditClient::new(self.channel.clone());
+        self.ask(audit.checkpoint(v1::CheckpointRequest {})).await
+    }
+}
+
+/// `OK`, `NotFound` and so on.
+pub(crate) fn outcome(record: &AuditRecord) -> String {
+    match Code::from_i32(record.outcome.cast_signed()) {
+        Code::Ok => "OK".to_owned(),
+        code => format!("{code:?}"),
+    }
+}

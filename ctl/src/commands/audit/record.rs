@@ -1,0 +1,230 @@
+//! One audit record as a line of the table, and as fields for `--format`. Calls and opens have the same of both.
+
+use serde_json::Value;
+use serde_json::json;
+
+use crate::client::audit::AuditObject;
+use crate::client::audit::AuditRecord;
+use crate::client::audit::outcome;
+use crate::commands::service::SHORT_ID;
+use crate::human;
+use crate::limits::AUDIT_OBJECTS_SHOWN;
+use crate::out;
+
+/// The user that managers record for whoever came over the network.
+const REMOTE_UID: u32 = u32::MAX - 1;
+
+pub(super) fn header() -> String {
+    in_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"])
+}
+
+/// Records come one by one, so that the widths are those of what is usual.
+fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
+    format!(
+        "{time:<30}   {who:<17}   {uid:<10}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}"
+    )
+}
+
+/// Whether the cluster did this by itself.
+fn has_no_caller(record: &AuditRecord) -> bool {
+    matches!(record.call.as_str(), "audit" | "certificate issued")
+}
+
+/// Whether the caller was on another machine, so that its user and process are not known.
+fn is_remote(record: &AuditRecord) -> bool {
+    !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
+}
+
+pub(super) fn plain(record: &AuditRecord) -> String {
+    let [uid, pid] = match (record.uid, record.pid) {
+        _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
+        _ if is_remote(record) => ["remote", "-"].map(str::to_owned),
+        (u32::MAX, 0) if record.times > 1 => ["several", "several"].map(str::to_owned),
+        (uid, 0) if record.times > 1 => [uid.to_string(), "several".to_owned()],
+        (uid, pid) => [uid, pid].map(|number| number.to_string()),
+    };
+    let mut notes = vec![objects(record)];
+    notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
+    if let Some(open) = &record.open {
+        let is_several = open.task.bytes().all(|byte| byte == b'0');
+        let task = if is_several {
+            "several tasks".to_owned()
+        } else {
+            format!("task {}", short(&open.task))
+        };
+        notes.extend([format!("by {task} on {}", host(record)), open.program.clone()]);
+    }
+    let client = format!("{} {}", record.client_serial, record.client);
+    // What others chose comes last: they cannot write into another column.
+    let labelled = [
+        ("", record.detail.as_str()),
+        ("binding: ", &record.binding),
+        ("from ", &record.address),
+        ("by ", &record.login),
+        ("by certificate ", client.trim()),
+        ("note: ", &record.note),
+    ];
+    notes.extend(
+        labelled
+            .iter()
+            .filter(|(_, text)| !text.is_empty())
+            .map(|(label, text)| format!("{label}{text}")),
+    );
+    notes.retain(|note| !note.is_empty());
+    let (time, call) =
+        (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));
+    out::printable(&in_columns([
+        &time,
+        &who(record),
+        &uid,
+        &pid,
+        call,
+        &outcome(record),
+        &notes.join("   "),
+    ]))
+}
+
+fn short(id: &str) -> String {
+    id.chars().take(SHORT_ID).collect()
+}
+
+fn host(record: &AuditRecord) -> String {
+    match record.hostname.as_str() {
+        "" if record.source == "self" => "this node".to_owned(),
+        "" => short(if record.open.is_some() { &record.source } else { &record.node }),
+        name => name.to_owned(),
+    }
+}
+
+/// Root has no identity, and is told apart by the manager that it called.
+fn who(record: &AuditRecord) -> String {
+    let is_root =
+        record.uid == 0 && !is_remote(record) && !has_no_caller(record) && record.open.is_none();
+    match (record.identity.as_str(), service(record)) {
+        (_, Some(service)) if service.name.is_empty() => format!("service/{}", short(&service.id)),
+        (_, Some(service)) => format!("service/{}", service.name),
+        ("", None) if is_root && record.node.is_empty() => "root".to_owned(),
+        ("", None) if is_root => format!("root@{}", host(record)),
+        ("", None) => "-".to_owned(),
+        (identity, None) => identity.to_owned(),
+    }
+}
+
+fn service(record: &AuditRecord) -> Option<&AuditObject> {
+    record.open.as_ref()?.service.as_ref()
+}
+
+fn objects(record: &AuditRecord) -> String {
+    let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
+    let shown: Vec<&str> =
+        shown.map(|one| if one.name.is_empty() { &*one.id } else { &*one.name }).collect();
+    match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
+        (Some(open), _) => format!("{}@{}", shown.join(","), open.version),
+        (None, 0) => shown.join(","),
+        (None, more) => format!("{} and {more} more", shown.join(",")),
+    }
+}
+
+pub(super) fn fields(record: &AuditRecord) -> Value {
+    // 0 would be root.
+    let called = |number: u32| (!has_no_caller(record)).then_some(number);
+    let (open, service, object) = (record.open.as_ref(), service(record), record.objects.first());
+    json!({
+        "Source": record.source,
+        "Log": record.log,
+        "Number": record.number,
+        "Time": human::rfc3339_fixed(record.at),
+        "Who": who(record),
+        "UID": called(record.uid),
+        "PID": called(record.pid),
+        "Call": record.call,
+        "Outcome": outcome(record),
+        "Objects": record.objects.iter().map(|one| &one.id).collect::<Vec<_>>(),
+        "ObjectNames": record.objects.iter().map(|one| &one.name).collect::<Vec<_>>(),
+        "Object": object.map_or("", |one| &one.id),
+        "ObjectName": object.map_or("", |one| &one.name),
+        "RequestID": record.request_id,
+        "Index": record.index,
+        "Node": record.node,
+        "Hostname": record.hostname,
+        "Client": record.client,
+        "ClientSerial": record.client_serial,
+        "Times": record.times,
+        "Identity": record.identity,
+        "Login": record.login,
+        "Binding": record.binding,
+        "Detail": record.detail,
+        "Address": record.address,
+        "Note": record.note,
+        "Task": open.map_or("", |open| &open.task),
+        "Service": service.map_or("", |one| &one.id),
+        "ServiceName": service.map_or("", |one| &one.name),
+        "Version": open.map(|open| open.version),
+        "Program": open.map_or("", |open| &open.program),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(id: &str, name: &str) -> AuditObject {
+        AuditObject { id: id.into(), kind: String::new(), name: name.into() }
+    }
+
+    #[test]
+    fn a_record_is_one_line_with_who_and_what() {
+        let root = AuditRecord {
+            pid: 7,
+            call: "/coffer.v1.Secrets/Create".into(),
+            objects: vec![object("id1", "db")],
+            node: "n1".into(),
+            hostname: "one".into(),
+            times: 1,
+            ..AuditRecord::default()
+        };
+        let remote = AuditRecord { uid: REMOTE_UID, pid: 0, address: "::1".into(), ..root.clone() };
+        let [identity, login, binding, note] =
+            ["lea", "session 3f", "lea admin *", "sub=x"].map(str::to_owned);
+        let mut open =
+            AuditRecord { call: "open".into(), outcome: 7, times: 70, pid: 0, ..root.clone() };
+        let opened = open.open.get_or_insert_default();
+        (opened.task, opened.program) = ("t".repeat(25), "/bin/cat".into());
+        (opened.service, opened.version) = (Some(object("s", "web")), 3);
+        for (record, expected) in [
+            (root.clone(), "root@one 0 7 Secrets/Create OK db"),
+            (
+                AuditRecord { objects: vec![object("i", ""); 5], ..root.clone() },
+                "root@one 0 7 Secrets/Create OK i,i,i and 2 more",
+            ),
+            (
+                AuditRecord { call: "certificate issued".into(), ..root },
+                "- - - certificate issued OK db",
+            ),
+            (
+                AuditRecord {
+                    client: "laptop".into(),
+                    client_serial: "4A".into(),
+                    ..remote.clone()
+                },
+                "- remote - Secrets/Create OK db from ::1 by certificate 4A laptop",
+            ),
+            (
+                AuditRecord { identity, login, binding, note, ..remote },
+                "lea remote - Secrets/Create OK db binding: lea admin * from ::1 by session 3f note: sub=x",
+            ),
+            (
+                open,
+                "service/web 0 several open PermissionDenied db@3 70 times by task tttttttttttt on one /bin/cat",
+            ),
+        ] {
+            let line = plain(&record);
+            assert_eq!(line.split_whitespace().skip(1).collect::<Vec<_>>().join(" "), expected);
+            assert_eq!(
+                fields(&record)["UID"].is_null(),
+                expected.starts_with("- - -"),
+                "{expected}"
+            );
+        }
+    }
+}

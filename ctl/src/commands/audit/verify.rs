@@ -1,0 +1,118 @@
+//! `coffer audit verify` and `coffer audit checkpoint`.
+
+use serde_json::json;
+
+use crate::client::Client;
+use crate::client::audit::VerifiedLog;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human;
+use crate::lines::LineFormat;
+use crate::out;
+
+/// Says what each log holds, and fails with what is wrong.
+pub(super) async fn verify(
+    host: &Host,
+    opens: bool,
+    since: &[String],
+    format: Option<&str>,
+) -> Result<(), Failure> {
+    let format = LineFormat::parse(format)?;
+    let lines = since.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
+    let checkpoints: Vec<String> = lines.map(str::to_owned).collect();
+    if checkpoints.is_empty() && !since.is_empty() {
+        return Err(Failure::new(
+            "--since is empty: give it the lines of 'coffer audit checkpoint'",
+        ));
+    }
+    let answer = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
+    if answer.logs.is_empty() && answer.problems.is_empty() {
+        return Err(Failure::new("this cofferd is too old to verify the audit log: upgrade it"));
+    }
+    for log in &answer.logs {
+        let fields = json!({
+            "Node": log.node,
+            "Hostname": log.hostname,
+            "Log": log.log,
+            "First": log.first,
+            "Last": log.last,
+            "Records": records(log),
+            "Dropped": log.first.saturating_sub(1),
+            "Whole": log.whole,
+        });
+        out::line(format.render(&fields, || out::printable(&plain(log)))?)?;
+    }
+    for text in &answer.past {
+        out::error_line(format_args!("earlier: {}", out::printable(text)));
+    }
+    fail_with(&answer.problems)
+}
+
+fn records(log: &VerifiedLog) -> u64 {
+    log.last.saturating_add(1).saturating_sub(log.first.max(1))
+}
+
+fn plain(log: &VerifiedLog) -> String {
+    let VerifiedLog { hostname, log: name, first, first_at, last, whole, .. } = log;
+    let held = match records(log) {
+        0 => "0 records".to_owned(),
+        1 => "1 record".to_owned(),
+        count => format!("{count} records, {first} to {last}"),
+    };
+    let dropped = match first.saturating_sub(1) {
+        0 => String::new(),
+        count if *first_at == 0 || records(log) == 0 => {
+            format!("; {count} older ones were dropped")
+        }
+        count => format!(
+            "; {count} from before {} were dropped",
+            human::rfc3339(*first_at - *first_at % 1_000_000_000)
+        ),
+    };
+    format!(
+        "{hostname} {name}: {held}, {}{dropped}",
+        if *whole { "chain whole" } else { "NOT WHOLE" }
+    )
+}
+
+pub(super) async fn checkpoint(host: &Host) -> Result<(), Failure> {
+    let answer = Client::connect(host).await?.checkpoint_audit().await?;
+    answer.lines.iter().try_for_each(|line| out::line(out::printable(line)))?;
+    fail_with(&answer.problems)
+}
+
+fn fail_with(problems: &[String]) -> Result<(), Failure> {
+    let lines: Vec<String> = problems.iter().map(|text| out::printable(text)).collect();
+    if lines.is_empty() { Ok(()) } else { Err(Failure::new(lines.join("\n"))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_is_told_with_what_it_holds_and_what_was_dropped() {
+        for (first, last, whole, expected) in [
+            (1, 0, true, "0 records, chain whole"),
+            (1, 12, false, "12 records, 1 to 12, NOT WHOLE"),
+            (
+                4,
+                12,
+                true,
+                "9 records, 4 to 12, chain whole; 3 from before 1970-01-01T00:00:01Z were dropped",
+            ),
+        ] {
+            let (hostname, log) = ("one".to_owned(), "reads".to_owned());
+            let log = VerifiedLog {
+                hostname,
+                log,
+                first,
+                first_at: 1_500_000_000,
+                last,
+                whole,
+                node: String::new(),
+            };
+            assert_eq!(plain(&log), format!("one reads: {expected}"));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Questions about the audit over all nodes.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use tests::cluster::{form, id, join, leader, nodes, token};
+use tests::{Node, wait_until};
+
+fn coffer(node: &Node, line: &str) -> tests::Run {
+    node.coffer(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silent_node_is_named() {
+    if !tests::node::is_root() || !Path::new("/dev/fuse").exists() {
+        return tests::skipped("needs root and FUSE: opens are recorded");
+    }
+    let Some(nodes) = nodes::<3>() else { return };
+    let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());
+    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
+    let leads = leader(&[&nodes[0], &nodes[1]]);
+    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
+    ["db", "other"].iter().for_each(|name| drop(leader.secret(name, b"value")));
+    let create =
+        "service create -q -d --name web --secret db --constraint node.role==worker -- sh -c";
+    let script = "cat /run/secrets/db; echo; sleep 1000";
+    leader.coffer(&create.split(' ').chain([script]).collect::<Vec<_>>()).said();
+    leader.logs_with("web", "value");
+    ["secret read db", "secret read other", "service rm web"]
+        .iter()
+        .for_each(|line| drop(coffer(leader, line).said()));
+    wait_until("it is removed", || coffer(leader, "secret rm db").code == Some(0));
+    let reads = "audit reads db --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
+    for asked in [leader, follower] {
+        wait_until("both are told, once", || {
+            coffer(asked, reads).stdout == "open,web,db\n/coffer.v1.Secrets/Read,,db\n"
+        });
+    }
+    assert_eq!(
+        coffer(follower, "audit --log opens --who web --format {{.Source}}").word(),
+        id(&nodes[2])
+    );
+    assert_eq!(coffer(&nodes[2], "audit opens --format {{.Call}},{{.ObjectName}}").word(), "open,");
+    worker.kill();
+    let run = coffer(follower, reads);
+    assert!(
+        run.code == Some(1) && run.stderr.contains("are missing") && run.stdout.contains("Read"),
+        "{run:?}"
+    );
+    coffer(follower, "audit reads never").refused_by_daemon(
+        "no secret, config, service or node is or was called never: try its full ID",
+    );
+}
+
+#[test]
+fn pages_and_followers_go_on_by_number_and_show_each_change_once() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let _daemons = form(&nodes);
+    let create = |number: usize| drop(nodes[number % 2].secret(&format!("s{number}"), b"value"));
+    (0..5).for_each(create);
+    // Both have all of them by now.
+    nodes.iter().for_each(|node| drop(coffer(node, "secret ls").said()));
+    let (cursor, output) = (nodes[0].scratch().path("cursor"), nodes[0].scratch().path("followed"));
+    let creates = "audit --call Secrets/Create --format {{.ObjectName}}";
+    assert_eq!(coffer(&nodes[0], &format!("{creates} -n 2")).said(), "s3\ns4\n");
+    let from_cursor = format!("{creates} --since 1h --cursor-file {}", cursor.display());
+    let pages = [0, 1].map(|at| coffer(&nodes[at], &format!("{from_cursor} -n 2")).said());
+    assert_eq!(pages, ["s0\ns1\n", "s2\ns3\n"]);
+    let follow = format!("{from_cursor} -f -n 4");
+    let mut follower = nodes[0].coffer_command(&follow.split(' ').collect::<Vec<_>>());
+    let mut follower = follower.stdout(File::create(&output).unwrap()).spawn().unwrap();
+    wait_until("it follows", || fs::read_to_string(&output).unwrap() == "s4\n");
+    (5..8).for_each(create);
+    wait_until("it has enough", || follower.try_wait().unwrap().is_some());
+    assert!(follower.wait().unwrap().success());
+    assert_eq!(fs::read_to_string(&output).unwrap(), "s4\ns5\ns6\ns7\n");
+}

@@ -1,0 +1,180 @@
+//! A year of audit records by a moved clock, and root of one manager who wants an act of his forgotten. And sinks that fail.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use tests::cluster::id;
+use tests::wire::field;
+use tests::{Node, Wire, faketime, wait_until};
+use vault::audit::{Audit, Filter, Record, Settings, Span};
+use vault::manager::Files;
+use vault::storage::log::LogKey;
+use vault_core::access::Call;
+use vault_core::audit::{DAY_SECS, Log};
+
+use super::alone::with_clocks;
+use super::{Watched, cured, form, told};
+
+const LOSS: &str = "the audit log '{log}' of manager";
+const SINK: &str = "the audit {sink} of manager";
+
+fn coffer(node: &Node, line: &str) -> tests::Run {
+    node.coffer(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn create(node: &Node, name: &str) {
+    wait_until(name, || {
+        let run = node.coffer_reading(&["secret", "create", name, "-"], b"value");
+        run.code == Some(0) || run.stderr.contains("already exists")
+    });
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+/// Starts all managers again so many days from now.
+fn go_to_day(all: &[Watched<'_>], day: i64) {
+    all.iter().for_each(Watched::kill);
+    all.iter().for_each(|one| faketime::step(one.node, day * 86_400));
+    all.iter().for_each(|one| one.again(&[]));
+}
+
+/// The audit of a manager that does not run, by its disk key.
+fn as_root(node: &Node, keep_secs: u64) -> Audit {
+    let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
+    let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
+    vault::manager::audit::open(&files.folder, &key, Settings { keep_secs, ..Settings::default() })
+        .unwrap()
+}
+
+/// Writes the changes anew, as a chain that is whole, with every removal blamed on somebody else. Puts older reads back, and
+/// deletes the other calls.
+fn tamper(node: &Node, older: &Path) {
+    let span = Span { from: 0, is_backwards: false, limit: usize::MAX };
+    let page = as_root(node, 999 * DAY_SECS)
+        .chain(Log::Changes)
+        .unwrap()
+        .page(&Filter::default(), span)
+        .unwrap();
+    let folder = node.state_dir().join("cluster/audit");
+    fs::remove_dir_all(&folder).unwrap();
+    fs::remove_file(folder.with_extension("mark")).unwrap();
+    fs::create_dir(&folder).unwrap();
+    ["reads", "reads.mark"].iter().for_each(|name| copy(&older.join(name), &folder.join(name)));
+    let forge = |mut record: Record| {
+        record.actor.uid += 1_000 * u32::from(record.actor.call == Call::SecretsRemove.number());
+        Record { index: record.index.max(1), ..record }
+    };
+    let filler = (1..page.first).map(|_| page.records[0].clone());
+    as_root(node, 999 * DAY_SECS).written(filler.chain(page.records.clone()).map(forge).collect());
+}
+
+// Case 55.
+#[test]
+fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the_others() {
+    let Some(nodes) = with_clocks::<3>() else { return };
+    let (all, [honest, other, taken]) = (form(&nodes, &[]), &nodes);
+    let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
+    let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
+    // No certificate has to be renewed meanwhile.
+    coffer(honest, "swarm ca --rotate -q --cert-expiry 26280h").said();
+    coffer(honest, &follow).said();
+    (0..3).for_each(|number| create(honest, &format!("first-{number}")));
+    for day in [75, 200, 375] {
+        go_to_day(&all, day);
+        create(honest, &format!("day-{day}"));
+        wait_until("the heads are published", || coffer(other, "audit checkpoint").code == Some(0));
+    }
+    let verified = coffer(other, "audit verify").said();
+    assert!(verified.contains("were dropped") && !verified.contains("NOT WHOLE"), "{verified}");
+    let late = coffer(honest, &follow);
+    assert!(
+        late.code == Some(1) && late.stderr.contains("dropped before they were read"),
+        "{late:?}"
+    );
+    coffer(honest, &follow).said();
+
+    copy(&taken.state_dir().join("cluster/audit"), &older);
+    coffer(taken, "swarm join-token -q manager").said();
+    coffer(taken, "secret rm day-75").said();
+    let wire = Wire::of(taken);
+    (0..500).for_each(|_| drop(wire.call("/coffer.v1.Secrets/Remove", field(1, b"missing"))));
+    let refused = coffer(honest, "audit --refused --call remove --format {{.Times}}").said();
+    let times: Vec<u64> = refused.lines().map(|times| times.parse().unwrap()).collect();
+    assert!(times.len() < 250 && times.iter().sum::<u64>() == 500, "{times:?}");
+    let checkpoint = coffer(other, "audit checkpoint").said();
+    other.coffer(&["audit", "verify", "--since", &checkpoint]).said();
+    all[2].end();
+    tamper(taken, &older);
+    all[2].again(&[]);
+
+    told(LOSS, &[&all[0], &all[1], &all[2]]);
+    let verified = honest.coffer(&[
+        "audit",
+        "verify",
+        "--since",
+        &checkpoint,
+        "--format",
+        "{{.Node}} {{.Whole}}",
+    ]);
+    let broken: Vec<_> =
+        verified.stdout.lines().filter_map(|line| line.strip_suffix(" false")).collect();
+    assert_eq!((verified.code, broken), (Some(1), vec![id(taken).as_str(); 3]), "{verified:?}");
+    for (log, what) in
+        [("changes", "was rewritten"), ("reads", "was cut off"), ("calls", "was cut off")]
+    {
+        assert!(
+            verified.stderr.lines().any(|line| line.contains(log) && line.contains(what)),
+            "{verified:?}"
+        );
+    }
+    // The forgery stands beside the truth, which is shown once.
+    let shown = coffer(
+        honest,
+        "audit --since 365d --object day-75 --format {{.Call}},{{.UID}},{{.ObjectName}}",
+    );
+    let mut shown: Vec<_> = shown.stdout.lines().filter(|line| !line.contains("Inspect")).collect();
+    shown.sort_unstable();
+    let expected = ["Create,0", "Remove,0", "Remove,1000"]
+        .map(|one| format!("/coffer.v1.Secrets/{one},day-75"));
+    assert_eq!(shown, expected);
+
+    // After a week it is history, but not to whoever kept a checkpoint.
+    go_to_day(&all, 383);
+    cured(LOSS, &[&all[0]]);
+    wait_until("all answer", || coffer(honest, "audit verify").code == Some(0));
+    let verified = honest.coffer(&["audit", "verify", "--since", &checkpoint]);
+    let is_told =
+        |line: &str| line.starts_with("the audit log 'changes'") && line.contains("was rewritten");
+    assert!(verified.code == Some(1) && verified.stderr.lines().any(is_told), "{verified:?}");
+}
+
+#[test]
+fn a_sink_that_cannot_be_written_is_told_of_and_catches_up() {
+    let Some(node) = Node::for_test() else { return };
+    let file = node.scratch().path("later/audit.jsonl");
+    let one = Watched::start(&node, &["--audit-file", file.to_str().unwrap()]);
+    coffer(&node, "swarm init").said();
+    let secret = node.secret("db", b"value");
+    told(SINK, &[&one]);
+    fs::create_dir(file.parent().unwrap()).unwrap();
+    cured(SINK, &[&one]);
+    let checkpoint = coffer(&node, "audit checkpoint").word();
+    wait_until("it has the record and the checkpoint", || {
+        fs::read_to_string(&file)
+            .is_ok_and(|text| text.contains(&secret) && text.contains(&checkpoint))
+    });
+    let json = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap();
+    let copied = json(
+        fs::read_to_string(&file).unwrap().lines().find(|line| line.contains(&secret)).unwrap(),
+    );
+    let shown = json(&coffer(&node, "audit --object db --format json").said());
+    copied
+        .as_object()
+        .unwrap()
+        .iter()
+        .for_each(|(key, value)| assert_eq!(&shown[key], value, "{key}"));
+}

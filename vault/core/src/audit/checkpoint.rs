@@ -1,0 +1,106 @@
+//! A manager's heads as one signed line, to be kept elsewhere (`docs/formats.md`, "Checkpoints").
+
+use pki::ed25519;
+
+use super::{Head, Log};
+use crate::id::{ClusterId, NodeId};
+use crate::seal::Plaintext;
+use crate::time::Timestamp;
+
+const PREFIX: &str = "coffer-audit-1";
+
+/// Where a manager's chains ended at one time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    pub at: Timestamp,
+    pub heads: [Head; 3],
+}
+
+/// A line that proves nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointError {
+    #[error("expected a whole line of 'coffer audit checkpoint', which begins with {PREFIX}")]
+    Form,
+    #[error("this cluster did not sign that checkpoint, or the line was changed")]
+    Signature,
+}
+
+impl Checkpoint {
+    /// The line; none if the key is not 32 bytes.
+    pub fn sign(&self, key: &Plaintext) -> Option<String> {
+        let heads = Log::ALL.map(|log| {
+            let Head { number, digest } = log.of(&self.heads);
+            format!("{}:{number}:{}", log.name(), hex(digest))
+        });
+        let (heads, public) = (heads.join(" "), hex(&ed25519::public_key(key.expose())?));
+        let text =
+            format!("{PREFIX} {} {} {} {heads} {public}", self.cluster, self.node, self.at.secs());
+        Some(format!("{text} {}", hex(&ed25519::sign(key.expose(), text.as_bytes())?)))
+    }
+
+    /// Reads a line that this key signed.
+    pub fn parse(line: &str, key: &Plaintext) -> Result<Self, CheckpointError> {
+        let (text, signature) = line.trim().rsplit_once(' ').ok_or(CheckpointError::Form)?;
+        let read = Self::read(text).zip(unhex::<64>(signature));
+        let (checkpoint, signature) = read.ok_or(CheckpointError::Form)?;
+        let public = ed25519::public_key(key.expose()).ok_or(CheckpointError::Signature)?;
+        let is_signed = ed25519::is_signed(&public, text.as_bytes(), &signature);
+        is_signed.then_some(checkpoint).ok_or(CheckpointError::Signature)
+    }
+
+    fn read(text: &str) -> Option<Self> {
+        let words: Vec<&str> = text.splitn(9, ' ').collect();
+        let [PREFIX, cluster, node, secs, changes, reads, calls, _public] = words[..] else {
+            return None;
+        };
+        let head = |word: &str| {
+            let (number, digest) = word.split_once(':')?.1.split_once(':')?;
+            Some(Head { number: number.parse().ok()?, digest: unhex(digest)? })
+        };
+        Some(Self {
+            cluster: ClusterId::parse(cluster).ok()?,
+            node: NodeId::parse(node).ok()?,
+            at: Timestamp::from_nanos(secs.parse::<u64>().ok()?.checked_mul(1_000_000_000)?),
+            heads: [head(changes)?, head(reads)?, head(calls)?],
+        })
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    let bytes: Vec<u8> = text.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
+    bytes.try_into().ok().filter(|bytes: &[u8; N]| hex(bytes) == text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_reads_as_it_was_signed_and_no_other_way() {
+        let key = Plaintext::new(vec![7; 32]);
+        let checkpoint = Checkpoint {
+            cluster: ClusterId::from_entropy([1; 17]),
+            node: NodeId::from_entropy([2; 17]),
+            at: Timestamp::from_nanos(5_000_000_000),
+            heads: [1, 2, 3].map(|n| Head { number: n.into(), digest: [n; 32] }),
+        };
+        let line = checkpoint.sign(&key).unwrap();
+        assert_eq!(Checkpoint::parse(&line, &key), Ok(checkpoint));
+        let other = Plaintext::new(vec![8; 32]);
+        assert_eq!(Checkpoint::parse(&line, &other), Err(CheckpointError::Signature));
+        for at in 0..line.len() {
+            let mut changed = line.clone().into_bytes();
+            changed[at] ^= 1;
+            let changed = String::from_utf8(changed).unwrap();
+            assert!(Checkpoint::parse(&changed, &key).ok().is_none(), "byte {at}");
+            assert!(Checkpoint::parse(line.get(..at).unwrap(), &key).ok().is_none(), "cut at {at}");
+        }
+    }
+}

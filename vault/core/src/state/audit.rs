@@ -1,0 +1,29 @@
+//! Applying what is about the audit: its key, and the heads of the managers' chains.
+
+use std::sync::Arc;
+
+use super::State;
+use crate::audit::Step;
+use crate::command::{Outcome, Refusal};
+
+impl State {
+    pub(super) fn audit_step(&mut self, step: Step) -> Result<Outcome, Refusal> {
+        if let Step::SetKey(key) = &step {
+            self.refuse_old_keys([key].into_iter())?;
+        }
+        let heads = &mut Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?).audit;
+        match step {
+            Step::SetKey(key) => heads.key = heads.key.take().or(Some(key)),
+            Step::Publish { node, keep_secs, reports } => {
+                let nodes = &self.nodes;
+                heads
+                    .managers
+                    .retain(|id, _| nodes.get(id).is_some_and(|one| one.raft_id.is_some()));
+                if let Some(node) = nodes.get(&node) {
+                    heads.publish(node, keep_secs, &reports, self.clock);
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+}

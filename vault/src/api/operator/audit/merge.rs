@@ -1,0 +1,270 @@
+//! One sequence of records, by their time, from many logs that are each read by number. Every manager has every change: equal
+//! copies come out once, and a copy that differs comes out beside the others.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use prost::Message as _;
+use proto::v1;
+use proto::v1::audit_answer::Answer;
+use tokio::time::Instant;
+use vault_core::audit::Log;
+use vault_core::time::Timestamp;
+
+use super::nodes::{Holder, Nodes};
+use crate::client::audit::{OPENS, PAGE_RECORDS_MAX};
+
+/// Records that wait in all logs together, unless there are very many logs.
+const BUFFERED: u32 = 4_096;
+const PAGE_RECORDS_LEAST: u32 = 8;
+/// Changes that are remembered as shown. A manager that is further behind the others repeats them.
+const SEEN_MAX: usize = 16_384;
+
+/// One log of one node, and how far it was read.
+pub(super) struct Source {
+    pub holder: Holder,
+    pub log: &'static str,
+    filter: v1::AuditFilter,
+    /// The number to ask for next; none for the oldest record, or backwards for the newest.
+    next: Option<u64>,
+    /// The last record when this round began: a busy log does not keep a round from ending.
+    end: Option<u64>,
+    buffer: VecDeque<v1::AuditRecord>,
+    is_done: bool,
+    /// Set while it does not answer: when a follower asks again.
+    retry_at: Option<Instant>,
+    has_answered: bool,
+}
+
+impl Source {
+    /// Reads behind a number, if one is given.
+    pub(super) fn new(
+        holder: Holder,
+        log: &'static str,
+        mut filter: v1::AuditFilter,
+        after: Option<u64>,
+    ) -> Self {
+        if log == OPENS {
+            filter.logs.clear();
+        }
+        let (next, buffer) = (after.map(|number| number.saturating_add(1)), VecDeque::new());
+        Self {
+            holder,
+            log,
+            filter,
+            next,
+            end: None,
+            buffer,
+            is_done: false,
+            retry_at: None,
+            has_answered: false,
+        }
+    }
+
+    /// For a look that need not see the last second.
+    pub(super) fn without_sync(self) -> Self {
+        Self { has_answered: true, ..self }
+    }
+
+    pub(super) fn key(holder: &Holder, log: &str) -> String {
+        format!("{}/{log}", holder.name())
+    }
+
+    /// The number of the next record that comes out of it.
+    fn position(&self) -> Option<u64> {
+        self.buffer.front().map(|record| record.number).or(self.next)
+    }
+
+    /// Asks until it has a record, or none is left. Gives what the reader should be told.
+    async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Answer> {
+        let mut told = Vec::new();
+        while self.buffer.is_empty() && !self.is_done {
+            let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
+            let (log, filter, sync) =
+                (self.log.to_owned(), Some(self.filter.clone()), !self.has_answered);
+            let asked = v1::AuditPageRequest {
+                node: String::new(),
+                log,
+                filter,
+                from,
+                backwards,
+                limit,
+                sync,
+            };
+            let begun = Instant::now();
+            match nodes.page(&self.holder, asked).await {
+                Ok(page) => {
+                    told.extend(self.gap(&page).filter(|_| !backwards));
+                    self.take(page, backwards);
+                }
+                Err(reason) => {
+                    let text =
+                        format!("the records of {} are missing: {reason}", self.holder.hostname);
+                    told.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
+                    // One that hangs holds the others up for a quarter of the time at most.
+                    let pause = Duration::from_secs(1) + 3 * begun.elapsed();
+                    (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
+                }
+            }
+        }
+        told
+    }
+
+    fn gap(&self, page: &v1::AuditPage) -> Option<Answer> {
+        let (name, log) = (&self.holder.hostname, self.log);
+        let Some(next) = self.next else {
+            let since = Timestamp::from_nanos(page.first_at).to_second();
+            let text =
+                format!("{name} keeps '{log}' only since {since}: older records were dropped");
+            return (page.first > 1 && page.first_at > self.filter.since)
+                .then_some(Answer::Notice(text));
+        };
+        let text = if next < page.first {
+            format!(
+                "records {next} to {} of '{log}' on {name} were dropped before they were read",
+                page.first - 1
+            )
+        } else if next > page.last.saturating_add(1) {
+            format!(
+                "'{log}' on {name} had reached record {}, and now ends at {}: run coffer audit verify",
+                next - 1,
+                page.last
+            )
+        } else {
+            return None;
+        };
+        Some(Answer::Missing(text))
+    }
+
+    fn take(&mut self, page: v1::AuditPage, backwards: bool) {
+        let end = *self.end.get_or_insert(page.last);
+        // A node that gets nowhere is not asked again in this round.
+        let from = self.next.filter(|from| (page.first..=page.last).contains(from));
+        let is_stuck =
+            from.is_some_and(|from| if backwards { page.next >= from } else { page.next <= from });
+        let is_over = if backwards { page.next < page.first.max(1) } else { page.next > end };
+        (self.next, self.is_done) =
+            (Some(page.next.min(end.saturating_add(1))), is_over || is_stuck);
+        (self.retry_at, self.has_answered) = (None, true);
+        self.buffer = page.records.into_iter().filter(|record| record.number <= end).collect();
+    }
+}
+
+/// All sources of one question.
+#[derive(Default)]
+pub(super) struct Merge {
+    pub sources: Vec<Source>,
+    pub is_backwards: bool,
+    /// What the reader is still to be told.
+    pub told: Vec<Answer>,
+    hasher: RandomState,
+    seen: BTreeSet<u64>,
+    seen_in_order: VecDeque<u64>,
+}
+
+impl Merge {
+    /// From the newest record back.
+    pub(super) fn backwards(sources: Vec<Source>) -> Self {
+        Self { sources, is_backwards: true, ..Self::default() }
+    }
+
+    /// The next record of this round.
+    pub(super) async fn next(&mut self, nodes: &Nodes) -> Option<v1::AuditRecord> {
+        let place = self.peek(nodes).await?;
+        let source = self.sources.get_mut(place)?;
+        let record = source.buffer.pop_front()?;
+        let (source, log) = (source.holder.name().to_owned(), source.log.to_owned());
+        if let Some(digest) = self.digest(&record) {
+            self.seen.insert(digest);
+            self.seen_in_order.push_back(digest);
+            let surplus = self.seen_in_order.len().saturating_sub(SEEN_MAX);
+            self.seen_in_order.drain(..surplus).for_each(|old| _ = self.seen.remove(&old));
+        }
+        Some(v1::AuditRecord { source, log, ..record })
+    }
+
+    /// Passes over copies of what was shown. Gives the source of the next record.
+    pub(super) async fn peek(&mut self, nodes: &Nodes) -> Option<usize> {
+        loop {
+            self.fill(nodes).await;
+            let heads = self.sources.iter().enumerate();
+            let heads = heads.filter_map(|(place, source)| Some((place, source.buffer.front()?)));
+            let order = |(_, record): &(usize, &v1::AuditRecord)| (record.at, record.index);
+            let (place, record) =
+                if self.is_backwards { heads.max_by_key(order) } else { heads.min_by_key(order) }?;
+            let is_seen = self.digest(record).is_some_and(|digest| self.seen.contains(&digest));
+            if !is_seen && !self.is_anothers_refusal(place, record) {
+                return Some(place);
+            }
+            self.sources.get_mut(place)?.buffer.pop_front();
+        }
+    }
+
+    /// Of a record that every manager has, whatever its number there.
+    fn digest(&self, record: &v1::AuditRecord) -> Option<u64> {
+        let bytes = || v1::AuditRecord { number: 0, ..record.clone() }.encode_to_vec();
+        (record.index != 0).then(|| self.hasher.hash_one(bytes()))
+    }
+
+    /// Each manager counts refused changes together in its own way. The one that took the call speaks for them.
+    fn is_anothers_refusal(&self, place: usize, record: &v1::AuditRecord) -> bool {
+        let is_taker = |source: &Source| {
+            source.log == Log::Calls.name()
+                && source.holder.name() == record.node
+                && source.retry_at.is_none()
+        };
+        record.index != 0
+            && record.outcome != 0
+            && self.sources.get(place).is_some_and(|own| own.holder.name() != record.node)
+            && self.sources.iter().any(is_taker)
+    }
+
+    async fn fill(&mut self, nodes: &Nodes) {
+        let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
+        let (limit, backwards) =
+            (share.clamp(PAGE_RECORDS_LEAST, PAGE_RECORDS_MAX), self.is_backwards);
+        let mut filling = Vec::new();
+        for source in
+            self.sources.iter_mut().filter(|source| source.buffer.is_empty() && !source.is_done)
+        {
+            filling.push(source.fill(nodes, backwards, limit));
+        }
+        for answer in join_all(filling).await.into_iter().flatten() {
+            // A node that does not answer has several logs.
+            if !self.told.contains(&answer) {
+                self.told.push(answer);
+            }
+        }
+    }
+
+    /// Goes forwards from where reading backwards has come. A source that did not answer begins at a time instead.
+    pub(super) fn turn(&mut self, since: u64) {
+        for source in &mut self.sources {
+            source.next = source.position().map(|number| number.saturating_add(1));
+            if source.next.is_none() {
+                source.filter.since = since;
+            }
+            source.is_done = source.retry_at.is_some();
+            source.buffer.clear();
+        }
+        (self.is_backwards, self.seen, self.seen_in_order) = Default::default();
+    }
+
+    /// Looks for what came since the last round.
+    pub(super) fn begin_round(&mut self) {
+        for source in &mut self.sources {
+            (source.end, source.is_done) =
+                (None, source.retry_at.is_some_and(|at| at > Instant::now()));
+        }
+    }
+
+    /// Where to go on from.
+    pub(super) fn cursor(&self) -> v1::AuditCursor {
+        let number = |source: &Source| {
+            Some((Source::key(&source.holder, source.log), source.position()?.saturating_sub(1)))
+        };
+        v1::AuditCursor { numbers: self.sources.iter().filter_map(number).collect() }
+    }
+}

@@ -1,0 +1,129 @@
+//! Names for the IDs in records, and IDs for the names in questions: from the state, and for what was removed from the record of
+//! its removal, on any manager. A reader gets only names that they may see.
+
+use std::collections::BTreeMap;
+
+use proto::v1;
+use vault_core::access::{Kind, Rights, Verb};
+use vault_core::audit::Log;
+use vault_core::id::{NodeId, ObjectId};
+use vault_core::name::Folded;
+use vault_core::state::State;
+
+use super::merge::{Merge, Source};
+use super::nodes::{Holder, Nodes};
+
+/// Removed objects whose names one answer remembers.
+const KNOWN_MAX: usize = 4_096;
+/// Of the objects that had one name, so many of the last ones are found by it.
+const NAMESAKES_MAX: usize = 1_000;
+
+#[derive(Default)]
+pub(super) struct Names {
+    /// By ID; none for what was looked for and not found.
+    removed: BTreeMap<String, Option<v1::AuditObject>>,
+    /// Managers that did not answer: a name is not worth waiting for them again.
+    silent: Vec<Holder>,
+}
+
+fn rights(nodes: &Nodes, state: &State) -> Rights {
+    nodes.reader.as_ref().map(|reader| reader.rights_in(state)).unwrap_or_default()
+}
+
+fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
+    Kind::parse(&object.kind).is_ok_and(|kind| rights.may(Verb::See, kind, &object.name))
+}
+
+fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
+    let id = ObjectId::parse(text).ok()?;
+    let (kind, name) = (state.secrets().get(id).map(|one| ("secret", one.name.to_string())))
+        .or_else(|| state.configs().get(id).map(|one| ("config", one.name.to_string())))
+        .or_else(|| state.services().get(id).map(|one| ("service", one.spec.name.to_string())))
+        .or_else(|| state.node(NodeId::from(id)).map(|one| ("node", one.hostname.clone())))?;
+    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name })
+}
+
+impl Names {
+    /// All that has or had this name.
+    pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
+        let mut found = self.removals(nodes, name, NAMESAKES_MAX).await;
+        let (state, folded) = (nodes.state(), Folded::of(name));
+        let values = [state.secrets(), state.configs()]
+            .into_iter()
+            .filter_map(|table| Some(table.by_name(&folded)?.id));
+        let services = state.services().by_name(&folded).map(|one| one.id.object());
+        let hosts = state.nodes().filter(|node| node.hostname == name).map(|node| node.id.object());
+        found.extend(
+            values.chain(services).chain(hosts).filter_map(|id| living(&state, id.as_str())),
+        );
+        let rights = rights(nodes, &state);
+        found.retain(|object| may_see(&rights, object));
+        found
+    }
+
+    /// Puts names into a record, and takes out those that are not for this reader.
+    pub(super) async fn fill(&mut self, nodes: &Nodes, record: &mut v1::AuditRecord) {
+        let state = nodes.state();
+        let node = if record.open.is_some() { &record.source } else { &record.node };
+        let mut host = v1::AuditObject { id: node.clone(), ..v1::AuditObject::default() };
+        let service = record.open.as_mut().and_then(|open| open.service.as_mut());
+        let mut objects: Vec<_> =
+            record.objects.iter_mut().chain(service).chain([&mut host]).collect();
+        let rights = rights(nodes, &state);
+        for object in &mut objects {
+            if object.name.is_empty() {
+                let known = match living(&state, &object.id) {
+                    Some(known) => Some(known),
+                    None => self.removed(nodes, &object.id).await,
+                };
+                known.inspect(|known| known.clone_into(object));
+            }
+            if !may_see(&rights, object) {
+                (object.kind, object.name) = Default::default();
+            }
+        }
+        record.hostname = host.name;
+    }
+
+    async fn removed(&mut self, nodes: &Nodes, id: &str) -> Option<v1::AuditObject> {
+        ObjectId::parse(id).ok()?;
+        if let Some(known) = self.removed.get(id) {
+            return known.clone();
+        }
+        if self.removed.len() >= KNOWN_MAX {
+            self.removed.clear();
+        }
+        let found = self.removals(nodes, id, 1).await.pop();
+        self.removed.entry(id.to_owned()).or_insert(found).clone()
+    }
+
+    /// The last objects with this name or ID that were removed.
+    async fn removals(
+        &mut self,
+        nodes: &Nodes,
+        reference: &str,
+        most: usize,
+    ) -> Vec<v1::AuditObject> {
+        let filter =
+            v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
+        let mut found: Vec<v1::AuditObject> = Vec::new();
+        for holder in nodes.all().into_iter().filter(|holder| holder.is_manager) {
+            if found.len() >= most || self.silent.contains(&holder) {
+                continue;
+            }
+            let mut merge = Merge::backwards(vec![
+                Source::new(holder.clone(), Log::Changes.name(), filter.clone(), None)
+                    .without_sync(),
+            ]);
+            while found.len() < most
+                && let Some(record) = merge.next(nodes).await
+            {
+                let is_meant = |one: &v1::AuditObject| one.id == reference || one.name == reference;
+                let new = record.objects.into_iter().find(is_meant);
+                found.extend(new.filter(|new| !found.contains(new)));
+            }
+            self.silent.extend((!merge.told.is_empty()).then_some(holder));
+        }
+        found
+    }
+}

@@ -1,0 +1,260 @@
+//! One question about the records: what it asks for, and the sending of its answer.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::v1;
+use proto::v1::audit_answer::Answer;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tonic::Status;
+use vault_core::access::CALLS;
+use vault_core::audit::Log;
+use vault_core::id::ObjectId;
+use vault_core::limits::PAGE_DEFAULT;
+
+use super::merge::{Merge, Source};
+use super::names::Names;
+use super::nodes::{Holder, Nodes, SELF};
+use crate::audit::OPEN_CALL;
+use crate::client::audit::OPENS;
+use crate::client::peers::line;
+use crate::os::clock;
+
+/// Between two looks for new records.
+const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+/// Values of each of `--who`, `--object` and `--call`.
+const VALUES_MAX: usize = 16;
+const VALUE_BYTES_MAX: usize = 255;
+/// A long answer says after so many records how far it has come.
+const CURSOR_EVERY: usize = 1_000;
+
+type Sender = mpsc::Sender<Result<v1::AuditAnswer, Status>>;
+
+pub(super) struct Query {
+    nodes: Nodes,
+    names: Names,
+    merge: Merge,
+    /// The one node that is asked, if not all are.
+    only: Option<Holder>,
+    logs: Vec<&'static str>,
+    filter: v1::AuditFilter,
+    limit: usize,
+    follow: bool,
+}
+
+impl Query {
+    pub(super) async fn parse(asked: v1::AuditQuery, nodes: Nodes) -> Result<Self, Status> {
+        let lists = [&asked.who, &asked.objects, &asked.calls, &asked.logs];
+        let is_long = |list: &&Vec<String>| {
+            list.len() > VALUES_MAX || list.iter().any(|text| text.len() > VALUE_BYTES_MAX)
+        };
+        if lists.iter().any(is_long) {
+            let text =
+                format!("a filter takes {VALUES_MAX} values of {VALUE_BYTES_MAX} bytes at most");
+            return Err(Status::invalid_argument(text));
+        }
+        let is_backwards = asked.since.is_none() && asked.after.is_none();
+        let limit = match usize::try_from(asked.limit).unwrap_or(usize::MAX) {
+            0 if is_backwards => PAGE_DEFAULT,
+            0 => usize::MAX,
+            limit => limit,
+        };
+        let (only, logs, mut names) =
+            (parse_node(&asked.node, &nodes)?, parse_logs(&asked.logs)?, Names::default());
+        let filter = parse_filter(&asked, &nodes, &mut names).await?;
+        let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
+        let mut query =
+            Self { nodes, names, merge, only, logs, filter, limit, follow: asked.follow };
+        query.find_sources(&asked.after.unwrap_or_default().numbers.into_iter().collect());
+        Ok(query)
+    }
+
+    /// Takes up nodes that joined, and lets go of those that left.
+    fn find_sources(&mut self, after: &BTreeMap<String, u64>) {
+        let mut known: BTreeMap<_, _> = self
+            .merge
+            .sources
+            .drain(..)
+            .map(|one| (Source::key(&one.holder, one.log), one))
+            .collect();
+        for holder in self.only.clone().map_or_else(|| self.nodes.all(), |one| vec![one]) {
+            for log in self.logs.iter().filter(|log| holder.is_manager || **log == OPENS) {
+                let key = Source::key(&holder, log);
+                let (filter, after) = (&self.filter, after.get(&key).copied());
+                let new = || Source::new(holder.clone(), log, filter.clone(), after);
+                let mut source = known.remove(&key).unwrap_or_else(new);
+                source.holder = holder.clone();
+                self.merge.sources.push(source);
+            }
+        }
+    }
+
+    /// Stops reading once the reader has gone. A slow one does not keep a manager from ending.
+    pub(super) async fn answer(mut self, reader: Sender) {
+        let ended = self.nodes.ended();
+        tokio::select! {
+            _ = self.send_all(&reader) => return,
+            () = reader.closed() => return,
+            () = ended => drop(self),
+        }
+        // The reader may be gone.
+        reader
+            .send(Err(Status::unavailable("this manager has stopped: ask another one")))
+            .await
+            .ok();
+    }
+
+    async fn send_all(&mut self, reader: &Sender) -> Option<()> {
+        if self.merge.is_backwards {
+            self.go_back().await;
+        }
+        let (mut sent, mut cursor) = (0, None);
+        loop {
+            let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
+            let is_round_over = next.is_none();
+            if let Some(mut record) = next {
+                self.names.fill(&self.nodes, &mut record).await;
+                self.send(reader, Some(Answer::Record(record))).await?;
+                sent += 1;
+            }
+            if is_round_over || sent % CURSOR_EVERY == 0 {
+                self.send_cursor(reader, &mut cursor).await?;
+            }
+            if !is_round_over {
+                continue;
+            }
+            if !self.follow || sent >= self.limit {
+                return None;
+            }
+            sleep(FOLLOW_EVERY).await;
+            self.find_sources(&BTreeMap::new());
+            self.merge.begin_round();
+        }
+    }
+
+    /// Finds where the last records begin. They are read again from there, so that none has to be held.
+    async fn go_back(&mut self) {
+        let mut since = clock::now().nanos();
+        for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
+            let Some(record) = self.merge.next(&self.nodes).await else { break };
+            since = record.at.try_into().unwrap_or(0);
+        }
+        self.merge.peek(&self.nodes).await;
+        self.merge.turn(since);
+    }
+
+    async fn send_cursor(
+        &mut self,
+        reader: &Sender,
+        last: &mut Option<v1::AuditCursor>,
+    ) -> Option<()> {
+        // Other managers' copies of the last record are passed over first.
+        self.merge.peek(&self.nodes).await;
+        let cursor = self.merge.cursor();
+        let is_new = last.replace(cursor.clone()).as_ref() != Some(&cursor);
+        self.send(reader, is_new.then_some(Answer::Cursor(cursor))).await
+    }
+
+    /// Behind what is to be told first.
+    async fn send(&mut self, reader: &Sender, answer: Option<Answer>) -> Option<()> {
+        for answer in std::mem::take(&mut self.merge.told).into_iter().chain(answer) {
+            reader.send(Ok(v1::AuditAnswer { answer: Some(answer) })).await.ok()?;
+        }
+        Some(())
+    }
+}
+
+fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
+    let mut all = nodes.all();
+    match text {
+        "" => return Ok(None),
+        SELF => all.truncate(1),
+        _ => all.retain(|one| one.hostname == text || one.name().starts_with(text)),
+    }
+    match (all.pop(), all.len()) {
+        (Some(one), 0) => Ok(Some(one)),
+        (Some(_), _) => Err(Status::invalid_argument(
+            "several nodes match --node: give an ID from coffer node ls",
+        )),
+        (None, _) => {
+            Err(Status::not_found("no node with records matches --node: see coffer node ls"))
+        }
+    }
+}
+
+/// The logs to be read. That of changes has records of all kinds from before they were kept apart.
+fn parse_logs(asked: &[String]) -> Result<Vec<&'static str>, Status> {
+    let all = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
+    if asked.is_empty() || !asked.iter().all(|log| all.clone().any(|known| known == log)) {
+        return Err(Status::invalid_argument("expected the logs changes, reads, calls or opens"));
+    }
+    let has_calls = asked.iter().any(|log| log != OPENS);
+    Ok(all
+        .filter(|log| {
+            asked.iter().any(|one| one == log) || has_calls && *log == Log::Changes.name()
+        })
+        .collect())
+}
+
+async fn parse_filter(
+    asked: &v1::AuditQuery,
+    nodes: &Nodes,
+    names: &mut Names,
+) -> Result<v1::AuditFilter, Status> {
+    let nanos = |at: i64| u64::try_from(at).unwrap_or(0);
+    let mut filter = v1::AuditFilter {
+        since: asked.since.map_or(0, nanos),
+        until: asked.until.map(nanos),
+        who: asked.who.clone(),
+        logs: asked.logs.iter().filter(|log| *log != OPENS).cloned().collect(),
+        refused: asked.refused,
+        ..v1::AuditFilter::default()
+    };
+    for call in &asked.calls {
+        filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
+    }
+    for who in asked.who.iter().filter(|_| asked.logs.iter().any(|log| log == OPENS)) {
+        let services = names.find(nodes, who).await.into_iter().filter(|one| one.kind == "service");
+        filter.who.extend(services.map(|one| one.id));
+    }
+    for reference in &asked.objects {
+        let mut ids: Vec<String> =
+            names.find(nodes, reference).await.into_iter().map(|one| one.id).collect();
+        ids.extend(ObjectId::parse(reference).ok().map(|id| id.to_string()));
+        if ids.is_empty() {
+            let text = format!(
+                "no secret, config, service or node is or was called {}: try its full ID",
+                line(reference)
+            );
+            return Err(Status::not_found(text));
+        }
+        filter.objects.append(&mut ids);
+    }
+    Ok(filter)
+}
+
+/// Takes `Secrets/Remove`, all calls of `Secrets`, or every `Remove`, in any case.
+fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
+    let is_meant = |path: &str| {
+        let name = path.strip_prefix("/coffer.v1.").unwrap_or_default();
+        !name.is_empty()
+            && name.split('/').chain([name, path]).any(|one| one.eq_ignore_ascii_case(text))
+    };
+    let numbers: Vec<u16> = match text {
+        "open" => vec![OPEN_CALL],
+        "audit" => vec![0],
+        _ => CALLS
+            .iter()
+            .filter(|(_, _, path, _)| is_meant(path))
+            .map(|(_, number, ..)| *number)
+            .collect(),
+    };
+    let unknown = || {
+        format!(
+            "there is no call {}: expected one like Secrets/Remove, Secrets or Remove",
+            line(text)
+        )
+    };
+    if numbers.is_empty() { Err(Status::invalid_argument(unknown())) } else { Ok(numbers) }
+}

@@ -1,0 +1,204 @@
+//! Whether the managers' records are whole: each reads its own, and this one compares what they find with the heads in the state
+//! and with checkpoints. And the making of checkpoints.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use proto::v1;
+use tokio::time::timeout;
+use tonic::{Code, Status};
+use vault_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
+use vault_core::feature::{self, PIPELINES};
+use vault_core::node::Node;
+use vault_core::seal::Kind;
+use vault_core::state::State;
+use vault_core::time::Timestamp;
+
+use super::nodes::reason;
+use crate::api::cluster::audit::check;
+use crate::api::convert::nanos;
+use crate::client::peers;
+use crate::manager::audit::{checkpoint, published};
+use crate::manager::{AccessError, CallError, Manager};
+use crate::os::error_chain::chain;
+use crate::raft::audit_report_from;
+
+/// Lines of one call.
+const CHECKPOINTS_MAX: usize = 1_000;
+/// Some gigabytes at the pace of a slow disk.
+const CHECK_PATIENCE: Duration = Duration::from_mins(9);
+const PUBLISH_PATIENCE: Duration = Duration::from_secs(15);
+/// After it the heads are taken as this manager knows them.
+const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How a manager's chains stood at one time.
+type Known = ([Chain; 3], Timestamp);
+
+pub(super) async fn managers(
+    manager: &Arc<Manager>,
+    lines: &[String],
+) -> Result<v1::VerifyAuditResponse, Status> {
+    timeout(MAJORITY_PATIENCE, manager.consensus().read()).await.ok();
+    let state = manager.consensus().view().state;
+    let checkpoints = parse_checkpoints(manager, &state, lines)?;
+    let mut answer = v1::VerifyAuditResponse::default();
+    let mut asked = Vec::new();
+    for node in state.managers() {
+        asked.push(verify_one(manager, &state, node, &checkpoints));
+    }
+    for one in join_all(asked).await {
+        answer.logs.extend(one.logs);
+        answer.problems.extend(one.problems);
+    }
+    for gone in checkpoints.iter().filter(|one| !state.managers().any(|node| node.id == one.node)) {
+        answer.problems.push(format!(
+            "node {} is no manager any more: its checkpoints cannot be checked",
+            gone.node
+        ));
+    }
+    for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
+        let Finding { hostname, log, loss, at, .. } = finding;
+        let text = format!("the audit log '{}' of {hostname} {loss}", log.name());
+        let is_recent = finding.is_recent(manager.now().secs());
+        answer.problems.retain(|problem| !is_recent || *problem != text);
+        if is_recent { &mut answer.problems } else { &mut answer.past }
+            .push(format!("{text} (found {})", at.to_second()));
+    }
+    answer.problems.sort();
+    answer.problems.dedup();
+    Ok(answer)
+}
+
+fn parse_checkpoints(
+    manager: &Manager,
+    state: &State,
+    lines: &[String],
+) -> Result<Vec<Checkpoint>, Status> {
+    if lines.len() > CHECKPOINTS_MAX {
+        return Err(Status::invalid_argument(format!(
+            "{CHECKPOINTS_MAX} checkpoints are checked at once at most"
+        )));
+    }
+    let cluster = state.cluster().filter(|_| !lines.is_empty());
+    let key = cluster.and_then(|cluster| manager.open_own(cluster, Kind::AuditKey).ok());
+    let parse =
+        |line: &String| Checkpoint::parse(line, key.as_ref().ok_or(CheckpointError::Signature)?);
+    lines
+        .iter()
+        .map(parse)
+        .collect::<Result<_, _>>()
+        .map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+async fn verify_one(
+    manager: &Arc<Manager>,
+    state: &State,
+    node: &Node,
+    checkpoints: &[Checkpoint],
+) -> v1::VerifyAuditResponse {
+    // A link that is broken is told again, however long it has been known.
+    let own = published(state, node.id).unwrap_or_default();
+    let first = |chain: Chain| if own.raft_id == 0 { u64::MAX } else { chain.first };
+    let mut known: Vec<Known> = vec![(
+        own.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
+        own.at,
+    )];
+    let signed = checkpoints.iter().filter(|one| one.node == node.id);
+    known.extend(signed.map(|one| {
+        (one.heads.map(|head| Chain { head, first: u64::MAX, ..Chain::default() }), one.at)
+    }));
+    let numbers =
+        known.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
+    let (name, mut answer) = (&node.hostname, v1::VerifyAuditResponse::default());
+    let reports = match reports(manager, node, numbers).await {
+        Ok(reports) => reports,
+        Err(status) => {
+            let what =
+                if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
+            answer.problems.push(format!("the audit log of {name} {what}: {}", reason(&status)));
+            return answer;
+        }
+    };
+    let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
+    let (reports, now) = (reports.as_chunks::<3>().0, (keep_secs, manager.now()));
+    for log in Log::ALL {
+        let compared = known.iter().zip(reports);
+        let losses = compared.flat_map(|((chains, at), reports)| {
+            log.of(reports).losses(log, (log.of(chains), *at), now)
+        });
+        let problems: Vec<String> =
+            losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
+        let is_found =
+            |one: &Finding| (one.node, one.log) == (node.id, log) && one.is_recent(now.1.secs());
+        let whole = problems.is_empty()
+            && !state.cluster().is_some_and(|cluster| cluster.audit.findings.iter().any(is_found));
+        let Chain { first, first_at, head, .. } =
+            reports.first().map(|three| log.of(three).chain).unwrap_or_default();
+        let (hostname, log) = (name.clone(), log.name().to_owned());
+        answer.logs.push(v1::VerifiedLog {
+            hostname,
+            log,
+            first,
+            first_at: nanos(first_at),
+            last: head.number,
+            whole,
+            node: node.id.to_string(),
+        });
+        answer.problems.extend(problems);
+    }
+    answer
+}
+
+async fn reports(
+    manager: &Arc<Manager>,
+    node: &Node,
+    numbers: Vec<u64>,
+) -> Result<Vec<Report>, Status> {
+    let count = numbers.len();
+    let answer = if node.id == manager.node_id() {
+        check(Arc::clone(manager), numbers).await?
+    } else {
+        let mut client = peers::for_audit(manager.dialer(), &node.addr, node.id.as_str());
+        timeout(CHECK_PATIENCE, client.check_audit(v1::CheckAuditRequest { numbers }))
+            .await
+            .map_err(|_| late())??
+            .into_inner()
+    };
+    let reports: Option<Vec<Report>> = answer.reports.iter().map(audit_report_from).collect();
+    reports
+        .filter(|all| all.len() == count)
+        .ok_or_else(|| Status::internal("its answer is not understood"))
+}
+
+fn late() -> Status {
+    Status::deadline_exceeded("no answer in time")
+}
+
+pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::CheckpointResponse, Status> {
+    let before = manager.read().await?.state;
+    feature::permit(PIPELINES, before.level()).map_err(CallError::from)?;
+    let mut asked = Vec::new();
+    for node in before.managers() {
+        asked.push(publish(manager, node));
+    }
+    let problems = join_all(asked).await.into_iter().flatten().collect();
+    let key =
+        Box::pin(manager.audit_key()).await.map_err(|error: AccessError| Status::from(error))?;
+    let state = manager.read().await?.state;
+    let lines = state.managers().filter_map(|node| checkpoint(&state, node.id, &key)).collect();
+    Ok(v1::CheckpointResponse { lines, problems })
+}
+
+/// Gives the problem, if there is one.
+async fn publish(manager: &Manager, node: &Node) -> Option<String> {
+    let failed = if node.id == manager.node_id() {
+        chain(&manager.publish_audit().await.err()?)
+    } else {
+        let mut client = peers::for_audit(manager.dialer(), &node.addr, node.id.as_str());
+        let answer =
+            timeout(PUBLISH_PATIENCE, client.publish_audit(v1::PublishAuditRequest {})).await;
+        reason(&answer.unwrap_or_else(|_| Err(late())).err()?)
+    };
+    Some(format!("the checkpoint of {} is an older one, or missing: {failed}", node.hostname))
+}
