@@ -58,6 +58,9 @@ pub fn sibling(name: &str) -> PathBuf {
     own.with_file_name(name)
 }
 
+/// Room for all audit records of a run.
+pub const AUDIT_MAX_BYTES: u64 = 16 << 30;
+
 /// A running manager.
 pub struct Daemon {
     program: PathBuf,
@@ -242,6 +245,8 @@ fn command(program: &Path, home: &Path, number: u16, is_held: bool) -> Command {
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr, "--log-level", "warn"]);
     command.args(["--memory-budget", "16000000000"]);
+    // By the environment, which earlier versions pass over.
+    command.env("COFFERD_AUDIT_MAX_BYTES", AUDIT_MAX_BYTES.to_string());
     command.stdin(Stdio::null()).stdout(Stdio::null());
     command
 }

@@ -1,0 +1,144 @@
+//! Questions over ten million audit records of a year: how long `coffer audit` takes, and what a start costs. The records are
+//! written into the files of a manager that does not run. They take 2.5 GB.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bench::daemon::{AUDIT_MAX_BYTES, Daemon, sibling};
+use bench::figures::{Table, median};
+use clap::Parser;
+use rustix::process::Signal;
+use serde_json::json;
+use vault::audit::{Record, Settings};
+use vault::manager::Files;
+use vault::storage::log::LogKey;
+use vault_core::access::Call;
+use vault_core::attribution::Attribution;
+use vault_core::command::Actor;
+use vault_core::id::ObjectId;
+use vault_core::time::Timestamp;
+
+const SECRETS: u64 = 10_000;
+const IDENTITIES: u64 = 1_000;
+const SPAN_NS: u64 = 360 * 86_400 * 1_000_000_000;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Measures questions about the audit.
+#[derive(Parser)]
+struct Args {
+    /// The daemon's program, if it is not beside this one; `coffer` is beside it
+    #[arg(long)]
+    cofferd: Option<PathBuf>,
+    #[arg(long, default_value_t = 10_000_000)]
+    records: u64,
+    /// Where folders are made
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    #[arg(long)]
+    json: bool,
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let cofferd = std::path::absolute(args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")))?;
+    let mut daemon = Daemon::found(&cofferd, &std::path::absolute(&args.dir)?).await?;
+    daemon.end(Signal::TERM)?;
+    fill(&daemon.state_dir(), args.records)?;
+    let begun = Instant::now();
+    daemon.start_again()?;
+    let socket = daemon.socket();
+    let coffer = |line: &str| -> Result<(f64, usize)> {
+        let begun = Instant::now();
+        let mut command = Command::new(cofferd.with_file_name("coffer"));
+        let output =
+            command.arg(format!("-Hunix://{}", socket.display())).args(line.split(' ')).output()?;
+        if !output.status.success() {
+            return Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr)).into());
+        }
+        Ok((begun.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout).lines().count()))
+    };
+    while let Err(error) = coffer("audit -n 1") {
+        if begun.elapsed().as_secs() > 600 {
+            return Err(error);
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    let mut table = Table::new(&["what", "seconds", "lines", "target"]);
+    table.row(vec![
+        json!("a start"),
+        json!(begun.elapsed().as_secs_f64()),
+        json!(null),
+        json!(null),
+    ]);
+    let one = secret(77);
+    for line in [
+        "audit".to_owned(),
+        format!("audit reads {one} --since 7d"),
+        format!("audit reads {one} --since 365d"),
+        format!("audit --object {one} --changes --since 365d"),
+        "audit --who user-7 --since 30d".to_owned(),
+        "audit --who nobody --since 365d".to_owned(),
+        "audit --since 200d --until 4799h".to_owned(),
+        // Each of the two is in many runs of records, and few records have both.
+        "audit --who user-7 --call rotate --since 365d".to_owned(),
+    ] {
+        let runs = [coffer(&line)?, coffer(&line)?, coffer(&line)?];
+        table.row(vec![
+            json!(line),
+            json!(median(runs.map(|run| run.0))),
+            json!(runs[0].1),
+            json!(2),
+        ]);
+    }
+    table.row(vec![
+        json!("audit verify"),
+        json!(coffer("audit verify")?.0),
+        json!(null),
+        json!(null),
+    ]);
+    table.print(args.json);
+    Ok(())
+}
+
+fn secret(number: u64) -> ObjectId {
+    ObjectId::parse(&format!("{number:025}")).expect("it has 25 digits")
+}
+
+/// Nine reads for each rotation, of any secret, by anybody.
+fn fill(state_dir: &Path, count: u64) -> Result<()> {
+    let files = Files::read(&state_dir.join("cluster"), None)?;
+    let node = Some(files.membership.node);
+    let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
+    let audit = vault::manager::audit::open(
+        &files.folder,
+        &key,
+        Settings { max_bytes: AUDIT_MAX_BYTES, ..Settings::default() },
+    )?;
+    let start = Timestamp::from_nanos(vault::os::clock::now().nanos() - SPAN_NS);
+    let record = |number: u64| {
+        let drawn = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let drawn = (drawn ^ drawn >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 16;
+        let call = if number.is_multiple_of(10) { Call::SecretsRotate } else { Call::SecretsRead };
+        let actor = Actor {
+            uid: u32::MAX - 1,
+            call: call.number(),
+            node,
+            address: Some([10, 0, 0, 9].into()),
+            ..Actor::NOBODY
+        };
+        let identity = format!("user-{}", drawn / SECRETS % IDENTITIES);
+        let (login, binding) = ("session 3fa2c1d0".to_owned(), "team developer shop-*".to_owned());
+        let by = Attribution { identity, login, binding, ..Attribution::default() };
+        let record = Record::new(start.plus(SPAN_NS / count * number), actor, Some(by));
+        Record { index: 1_000 + number, touched: vec![secret(drawn % SECRETS)], ..record }
+    };
+    for first in (0..count).step_by(10_000) {
+        audit.written((first..count.min(first + 10_000)).map(record).collect());
+    }
+    Ok(audit.flush()?)
+}
