@@ -1,5 +1,5 @@
-//! `cofferd launch`: the single-threaded processes between the daemon and a task. The outer one
-//! makes the namespaces and watches; the inner one (`launch init`) is the first process of the
+//! `cofferd launch`: the processes between the daemon and a task. The outer one
+//! makes the namespaces, watches, and passes output on; the inner one (`launch init`) is the first process of the
 //! task's PID namespace. Behind a container stands `launch container`. None of them keeps a
 //! descriptor that it does not need, or sees a secret value, but for those that a command wants in
 //! its environment: the inner one reads them, and forgets them once the command has started.
@@ -8,6 +8,7 @@ mod init;
 mod mounts;
 mod outer;
 mod privilege;
+mod relay;
 mod variables;
 
 use std::ffi::{CStr, OsStr};

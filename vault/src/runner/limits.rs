@@ -35,8 +35,8 @@ pub(super) const UNPACK_MAX: Duration = Duration::from_mins(1);
 /// How long a container is waited for while no engine answers: containers may outlive it.
 pub(super) const ENGINE_AWAY_MAX: Duration = Duration::from_mins(2);
 
-/// For what a container wrote last, after its end.
-pub(super) const CONTAINER_OUTPUT_MAX: Duration = Duration::from_secs(5);
+/// For what a task wrote last, after its end.
+pub(super) const OUTPUT_END_MAX: Duration = Duration::from_secs(5);
 
 /// From the end of a task's namespace to the end of its helper; then the helper is killed.
 pub(super) const REAP_MAX: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use super::{links, output, test_of};
 use crate::os::unix_http::{JSON, LocalError, next, quoted};
 use crate::runner::channel::Message;
 use crate::runner::control::{Report, Request, TaskEnd};
-use crate::runner::limits::{CHECK_BYTES_MAX, CONTAINER_OUTPUT_MAX, ENGINE_AWAY_MAX};
+use crate::runner::limits::{CHECK_BYTES_MAX, ENGINE_AWAY_MAX, OUTPUT_END_MAX};
 use crate::runner::line::Line;
 use crate::runner::task_parts::TaskMounts;
 
@@ -249,7 +249,7 @@ async fn watch(
         }
     };
     // What it wrote last is still on its way.
-    timeout(CONTAINER_OUTPUT_MAX, output).await.ok();
+    timeout(OUTPUT_END_MAX, output).await.ok();
     Ok(Some(TaskEnd::Exited(code)))
 }
 

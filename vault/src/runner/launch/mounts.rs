@@ -66,7 +66,7 @@ fn cover(path: &Path) -> Result<(), Failure> {
 fn refresh_devices() -> Result<(), Failure> {
     let executes_nothing = MountFlags::NOSUID | MountFlags::NOEXEC;
     if is_directory("/dev/pts") {
-        let options = c"newinstance,ptmxmode=0666,mode=0620";
+        let options = c"newinstance,ptmxmode=0666,mode=0620,max=256";
         rustix::mount::mount("devpts", "/dev/pts", "devpts", executes_nothing, options)
             .at(Step::Devices, "/dev/pts")?;
     }

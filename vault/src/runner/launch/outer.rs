@@ -3,6 +3,7 @@
 //! itself.
 
 use std::fs;
+use std::io::PipeWriter;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -13,6 +14,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
 use vault_memory::sys;
 
+use super::relay::Relay;
 use super::{INIT, LAUNCH, NAME, SELF, next, report, request, upstream};
 use crate::os::oom;
 use crate::runner::channel::{self, Message, Wait};
@@ -24,10 +26,12 @@ use crate::runner::spec::CheckedSpec;
 /// Runs the helper. Its exit code says nothing: the daemon listens to its reports.
 pub(super) fn run() -> ExitCode {
     let end = described().and_then(|(begin, groups)| {
+        let (relay, output) = Relay::start().at(Step::Init, "output")?;
         let made = groups.iter().try_for_each(Group::make).map_err(Failure::from);
-        let end = made.and_then(|()| Helper::begin(begin)?.watch());
+        let end = made.and_then(|()| Helper::begin(begin, output)?.watch());
         let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
         groups.iter().for_each(Group::remove);
+        relay.finish();
         match end? {
             Some(end) if end.is_killed() && is_out_of_memory => {
                 report(&Report::Ended(TaskEnd::OutOfMemory), &[])
@@ -73,7 +77,7 @@ struct Helper {
 }
 
 impl Helper {
-    fn begin(begin: Message) -> Result<Self, Failure> {
+    fn begin(begin: Message, [stdout, stderr]: [PipeWriter; 2]) -> Result<Self, Failure> {
         sys::unshare_pids_and_ipc().at(Step::Namespaces, "unshare")?;
         let (socket, theirs) = channel::pair().at(Step::Init, "socketpair")?;
         let init = Command::new(SELF)
@@ -81,6 +85,8 @@ impl Helper {
             .args([LAUNCH, INIT])
             .env_clear()
             .stdin(Stdio::from(theirs))
+            .stdout(stdout)
+            .stderr(stderr)
             .spawn()
             .at(Step::Init, "exec")?;
         let mut helper = Self::around(init, socket)?;
