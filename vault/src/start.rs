@@ -252,8 +252,10 @@ fn config(
     volumes: Option<Arc<Volumes>>,
 ) -> Config {
     let audit = args.audit();
+    let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
+    let ports = ports.filter(|port| *port != 0).collect();
     Config {
-        confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory),
+        confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory, ports),
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
         docker_host: args.docker_host(),
         state_dir: args.state_dir,

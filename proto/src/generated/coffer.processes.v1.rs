@@ -197,8 +197,11 @@ pub struct ControlGroup {
     pub of_all: ::prost::alloc::vec::Vec<GroupSetting>,
     #[prost(message, repeated, tag = "4")]
     pub of_task: ::prost::alloc::vec::Vec<GroupSetting>,
+    /// Neither connected to nor listened on; not listened on.
     #[prost(uint32, repeated, tag = "5")]
     pub closed_ports: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "6")]
+    pub reserved_ports: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupSetting {

@@ -104,7 +104,9 @@ fn a_task_gets_no_namespace_no_raw_socket_and_none_of_the_kernels_wide_doors() {
 
 #[test]
 fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
-    let Some(node) = node_with(&[]) else { return };
+    let api = tests::node::own_address();
+    let api = api.rsplit_once(':').unwrap().0;
+    let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
     let Some(_daemon) = started(&node, "can reach the node port") else { return };
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
     let other = TcpListener::bind((host, 0)).unwrap();
@@ -117,6 +119,8 @@ fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
             (format!("socket().sendto(b'x', MSG_FASTOPEN, ('{host}', {port}))"), "EPERM"),
             // While no daemon has it, a task could take its place.
             (format!("socket().bind(('127.0.0.77', {port}))"), "EPERM"),
+            ("socket().bind(('127.0.0.77', 2376))".into(), "EPERM"),
+            (format!("socket().connect(('{api}', 2376))"), "ok"),
             (format!("socket().connect(('{host}', {other}))"), "ok"),
             ("create_server(('', 0))".into(), "ok"),
         ],
@@ -163,6 +167,8 @@ fn a_task_has_the_processes_and_the_cpu_that_its_service_says_and_leaves_no_grou
     assert!(node.logs_with("slow", "is slowed:").0.contains("True"));
     let limits = node.coffer(&["service", "inspect", "slow"]).said();
     assert!(limits.contains("\"NanoCPUs\": 250000000"), "{limits}");
+    let limits = node.coffer(&["service", "inspect", "--pretty", "slow"]).said();
+    assert!(limits.contains("Limits        0.25 CPUs\n"), "{limits}");
 
     let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).said();
     let all = own.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
@@ -179,4 +185,29 @@ fn the_daemon_is_killed_last_and_its_tasks_are_not_protected() {
     let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
     assert!(score.starts_with('-'), "{score}");
     assert_eq!(node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).word(), "0");
+}
+
+#[test]
+fn a_task_that_holds_the_lock_of_its_output_does_not_stop_the_daemon() {
+    let Some(node) = node_with(&[]) else { return };
+    let daemon = node.start_cluster();
+    // Each line wakes the reader, who then finds the pipe's lock taken by the next `splice`.
+    let holds = "import os, socket, threading\n\
+                 def hold(out):\n\
+                 \x20a, b = socket.socketpair(); b.send(b'x\\n')\n\
+                 \x20while True: os.splice(a.fileno(), out, 10)\n\
+                 for out in 1, 2: threading.Thread(target=hold, args=[out]).start()";
+    start_once(&node, "holder", "--replicas 4", &["python3", "-c", holds]);
+    let threads = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
+    wait_until("all of them hold their locks", || {
+        daemon.family().iter().filter(|one| is_python(one.pid) && threads(one.pid) == 3).count()
+            == 4
+    });
+    node.secret("pw", b"the daemon answers");
+    node.coffer(&["service", "rm", "holder"]).said();
+    daemon.end();
+}
+
+fn is_python(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with("python"))
 }

@@ -118,7 +118,7 @@ pub enum SpecError {
     #[error("the share of tasks that may fail is a number from 0 to 1")]
     Share,
     #[error(
-        "an entry point, mounts, ports, reservations and rights are for images: a command of the nodes has what its node gives to all"
+        "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, ports, reservations, ulimits or capabilities"
     )]
     ForImages,
     #[error("the limits of an image stand in its options")]

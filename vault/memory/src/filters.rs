@@ -9,8 +9,9 @@ const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_TYPE_CGROUP_SOCK_ADDR: u32 = 18;
 /// Beside the programs of the groups above, not in their place.
 const BPF_F_ALLOW_MULTI: u32 = 2;
-/// `BPF_CGROUP_INET4_BIND`, `INET6_BIND`, `INET4_CONNECT`, `INET6_CONNECT`.
-const HOOKS: [u32; 4] = [8, 9, 10, 11];
+/// `BPF_CGROUP_INET4_BIND` and `INET6_BIND`; `INET4_CONNECT` and `INET6_CONNECT`.
+const BIND: [u32; 2] = [8, 9];
+const CONNECT: [u32; 2] = [10, 11];
 /// Of `user_port` in the kernel's `struct bpf_sock_addr`.
 const PORT_OFFSET: i16 = 24;
 
@@ -28,12 +29,12 @@ pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     checked(answer).map(drop)
 }
 
-/// Refuses `connect` and `bind` with these ports, at any address, to the processes of a control group of version 2, as long as
-/// the group lives. Needs root.
-pub fn close_ports(group: BorrowedFd<'_>, ports: &[u16]) -> io::Result<()> {
-    let program = refusing(ports);
-    for hook in HOOKS {
-        let loaded = load(&program, hook)?;
+/// Refuses `bind` with some ports and `connect` with others, at any address, to the processes of a control group of version 2, as
+/// long as the group lives. Needs root.
+pub fn close_ports(group: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
+    let hooks = [BIND.map(|hook| (hook, to_bind)), CONNECT.map(|hook| (hook, to_connect))];
+    for (hook, ports) in hooks.into_iter().flatten() {
+        let loaded = load(&refusing(ports), hook)?;
         let [group, loaded] = [group.as_raw_fd(), loaded.as_raw_fd()].map(i32::cast_unsigned);
         let attach = [group, loaded, hook, BPF_F_ALLOW_MULTI];
         // SAFETY: the kernel reads these four numbers, which are the beginning of its `union bpf_attr`; both descriptors are open.

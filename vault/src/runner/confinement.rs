@@ -40,6 +40,8 @@ pub struct Confiner {
     /// What all tasks together may take.
     memory_bytes: u64,
     pids: u64,
+    /// Those of the daemon beside the node port. A task that took one during a restart would keep it from starting.
+    reserved_ports: Vec<u16>,
 }
 
 /// A limit that this machine cannot keep.
@@ -51,7 +53,7 @@ pub struct LimitError(&'static str);
 
 impl Confiner {
     /// Looks at the machine, and says in the log what it lacks. On cgroup v2 it moves the daemon into a group below its own.
-    pub fn of_machine(run_dir: &Path, memory_bytes: Option<u64>) -> Self {
+    pub fn of_machine(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
         // Several daemons may share one group.
         let digest =
             ring::digest::digest(&ring::digest::SHA256, run_dir.as_os_str().as_encoded_bytes());
@@ -73,6 +75,7 @@ impl Confiner {
                 * 3,
             hierarchies,
             name,
+            reserved_ports,
         };
         confiner.tell();
         confiner
@@ -135,7 +138,8 @@ impl Confiner {
             is_v2: hierarchy.is_v2,
             of_all: hierarchy.delegation().into_iter().chain(settings(hierarchy, all)).collect(),
             of_task: settings(hierarchy, own),
-            closed_ports: if hierarchy.closes_ports { ports.to_vec() } else { Vec::new() },
+            closed_ports: hierarchy.closable(ports),
+            reserved_ports: hierarchy.closable(&self.reserved_ports),
         };
         Ok(Confinement {
             has_seccomp: self.has_seccomp,
@@ -162,6 +166,8 @@ fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
             vec![
                 Setting::new("memory.limit_in_bytes", memory_bytes),
                 Setting::new("memory.swappiness", 0),
+                // Version 1 counts the buffers of sockets apart.
+                Setting::new("memory.kmem.tcp.limit_in_bytes", memory_bytes),
             ]
         }
         (Controller::Pids, _) => vec![Setting::new("pids.max", pids)],
@@ -181,7 +187,14 @@ mod tests {
     fn confiner(is_v2: bool, controllers: &[Controller]) -> Confiner {
         let (mount, base, controllers) = ("/c".into(), "/c/unit".into(), controllers.to_vec());
         let hierarchies = vec![Hierarchy { mount, base, is_v2, controllers, closes_ports: is_v2 }];
-        Confiner { has_seccomp: true, hierarchies, name: "all".into(), memory_bytes: 900, pids: 75 }
+        Confiner {
+            has_seccomp: true,
+            hierarchies,
+            name: "all".into(),
+            memory_bytes: 900,
+            pids: 75,
+            reserved_ports: Vec::new(),
+        }
     }
 
     fn text(settings: &[Setting]) -> String {
@@ -198,7 +211,7 @@ mod tests {
             (
                 false,
                 some,
-                "memory.limit_in_bytes=64, memory.swappiness=0, pids.max=6, cpu.cfs_quota_us=50000",
+                "memory.limit_in_bytes=64, memory.swappiness=0, memory.kmem.tcp.limit_in_bytes=64, pids.max=6, cpu.cfs_quota_us=50000",
             ),
             (
                 false,

@@ -1,4 +1,4 @@
-//! The system calls that a task may make: what Docker allows a container without capabilities. Calls that are newer than this
+//! The system calls that a task may make: about what Docker allows a container without capabilities. Calls that are newer than this
 //! list, and all calls of another architecture, fail as on a kernel that lacks them.
 
 use libc::{c_int, c_long, sock_filter};
@@ -51,6 +51,8 @@ const REFUSED: &[c_long] = &[
     libc::SYS_migrate_pages,
     libc::SYS_mbind,
     libc::SYS_set_mempolicy,
+    libc::SYS_get_mempolicy,
+    libc::SYS_set_mempolicy_home_node,
     // The machine.
     libc::SYS_syslog,
     libc::SYS_acct,
@@ -76,6 +78,10 @@ const REFUSED: &[c_long] = &[
     libc::SYS_ioperm,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_uselib,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_sysfs,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_ustat,
 ];
 
 const NEW_NAMESPACES: c_int = libc::CLONE_NEWNS

@@ -238,19 +238,22 @@ fn group_to(group: Group) -> wire::ControlGroup {
         of_all: group.of_all.into_iter().map(setting).collect(),
         of_task: group.of_task.into_iter().map(setting).collect(),
         closed_ports: group.closed_ports.into_iter().map(u32::from).collect(),
+        reserved_ports: group.reserved_ports.into_iter().map(u32::from).collect(),
     }
 }
 
 fn group_from(message: wire::ControlGroup) -> Result<Group, DecodeError> {
     let setting = |wire::GroupSetting { file, value }| Setting { file, value };
-    let ports =
-        message.closed_ports.into_iter().map(|port| port.try_into().map_err(|_| DecodeError));
+    let ports = |all: Vec<u32>| {
+        all.into_iter().map(u16::try_from).collect::<Result<_, _>>().map_err(|_| DecodeError)
+    };
     Ok(Group {
         path: path(&message.path),
         is_v2: message.is_v2,
         of_all: message.of_all.into_iter().map(setting).collect(),
         of_task: message.of_task.into_iter().map(setting).collect(),
-        closed_ports: ports.collect::<Result<_, _>>()?,
+        closed_ports: ports(message.closed_ports)?,
+        reserved_ports: ports(message.reserved_ports)?,
     })
 }
 

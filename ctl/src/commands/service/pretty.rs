@@ -3,6 +3,7 @@
 use service_spec::Service;
 use vault_core::service::Cause;
 use vault_core::service::Grant;
+use vault_core::service::Limits;
 use vault_core::service::Placement;
 use vault_core::service::Port;
 use vault_core::service::Progress;
@@ -34,6 +35,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Placement", placement(&spec.placement)),
         ("Command", started(spec)),
         ("Ports", ports(&spec.task)),
+        ("Limits", limits(spec.task.start().options.limits)),
         ("Secrets", files(Class::Secret).join(", ")),
         ("Configs", files(Class::Config).join(", ")),
     ];
@@ -52,6 +54,21 @@ fn file_text(grant: &Grant) -> String {
         Some(variable) => format!("{name} (env {variable})"),
         None => name,
     }
+}
+
+fn limits(Limits { nano_cpus, memory_bytes, pids }: Limits) -> String {
+    let milli = nano_cpus / 1_000_000;
+    let cpus = format!("{}.{:03}", milli / 1_000, milli % 1_000);
+    let all = [
+        (nano_cpus, format!("{} CPUs", cpus.trim_end_matches('0').trim_end_matches('.'))),
+        (memory_bytes, format!("{} MiB", memory_bytes >> 20)),
+        (pids, format!("{pids} processes")),
+    ];
+    all.into_iter()
+        .filter(|(limit, _)| *limit > 0)
+        .map(|(_, text)| text)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn placement(placement: &Placement) -> String {

@@ -169,7 +169,7 @@ fn what_is_not_done_is_refused_by_name() {
         ),
         (
             json!({ "Command": ["x"], "ReadOnly": true }),
-            "an entry point, mounts, ports, limits and rights are for images: a command of the nodes has what its node gives to all",
+            "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, ports, reservations, ulimits or capabilities",
         ),
     ] {
         let value = json!({ "Name": "x", "TaskTemplate": { "ContainerSpec": container } });

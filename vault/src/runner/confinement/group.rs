@@ -12,6 +12,7 @@ use vault_memory::filters;
 
 /// Another helper may remove the group of all tasks between two steps of this one.
 const TRIES: usize = 100;
+const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.kmem.tcp.limit_in_bytes"];
 
 /// A group to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +22,10 @@ pub struct Group {
     /// For the group above, which has all tasks.
     pub(in crate::runner) of_all: Vec<Setting>,
     pub(in crate::runner) of_task: Vec<Setting>,
+    /// Neither connected to nor listened on.
     pub(in crate::runner) closed_ports: Vec<u16>,
+    /// Not listened on.
+    pub(in crate::runner) reserved_ports: Vec<u16>,
 }
 
 /// What is written to a file of a group.
@@ -49,8 +53,11 @@ impl Setting {
     pub(super) fn write(&self, group: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(group.join(&self.file));
         match file.and_then(|mut file| file.write_all(self.value.as_bytes())) {
-            // A kernel without swap.
-            Err(error) if error.kind() == ErrorKind::NotFound && self.file.contains("swap") => {
+            // A kernel without swap, or one that does not count sockets.
+            Err(error)
+                if error.kind() == ErrorKind::NotFound
+                    && OPTIONAL.contains(&self.file.as_str()) =>
+            {
                 Ok(())
             }
             other => other,
@@ -81,10 +88,11 @@ impl Group {
                 }
             }
         }
-        if self.closed_ports.is_empty() {
+        let taken = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
+        if taken.is_empty() {
             return Ok(());
         }
-        close_ports(&self.path, &self.closed_ports).map_err(at("closing the node port"))
+        close_ports(&self.path, &taken, &self.closed_ports).map_err(at("closing the node port"))
     }
 
     /// Moves the calling process, which has one thread, into it.
@@ -108,6 +116,6 @@ impl Group {
     }
 }
 
-pub(super) fn close_ports(group: &Path, ports: &[u16]) -> io::Result<()> {
-    filters::close_ports(File::open(group)?.as_fd(), ports)
+pub(super) fn close_ports(group: &Path, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
+    filters::close_ports(File::open(group)?.as_fd(), to_bind, to_connect)
 }

@@ -89,7 +89,7 @@ impl Hierarchy {
             fs::remove_dir(group.path()).ok();
         }
         fs::create_dir_all(&probe).ok()?;
-        self.closes_ports = self.is_v2 && close_ports(&probe, &[]).is_ok();
+        self.closes_ports = self.is_v2 && close_ports(&probe, &[], &[]).is_ok();
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(all)).ok();
         if self.is_v2 {
             let offered = fs::read_to_string(self.base.join("cgroup.controllers"));
@@ -99,6 +99,11 @@ impl Hierarchy {
             }
         }
         Some(self).filter(|found| found.closes_ports || !found.controllers.is_empty())
+    }
+
+    /// These ports, if they can be closed here.
+    pub(super) fn closable(&self, ports: &[u16]) -> Vec<u16> {
+        if self.closes_ports { ports.to_vec() } else { Vec::new() }
     }
 
     /// What gives the controllers to a group's children, where that takes a step.
