@@ -107,7 +107,7 @@ impl Policy {
             _ if decision.by.as_ref() != own => denied("nobody decides in the name of another"),
             // The requester may be root on a manager, or be in a built-in group, and nothing would tell.
             Verdict::Approved if own.is_none() => denied(&format!(
-                "an approval must come from an identity other than {subject}, and root and built-in groups have none. Log in, or grant it without an approval: coffer access grant {}",
+                "root and the built-in groups cannot approve: {subject} might be behind them. Log in as an admin, or grant it without an approval: coffer access grant {}",
                 wanted.as_grant()
             )),
             Verdict::Approved if is_requester => {

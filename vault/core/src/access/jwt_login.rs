@@ -45,7 +45,7 @@ pub enum JwtLoginError {
     #[error("leave out the claim '{0}': it is checked for every JWT, or differs in each")]
     Own(&'static str),
     #[error(
-        "a login needs a claim that cannot pass to somebody else: repository_id for GitHub, project_id for GitLab, sub for all others"
+        "names can be reused, so a login needs an ID: repository_id=NUMBER for GitHub (gh api repos/OWNER/REPO --jq .id), project_id=NUMBER for GitLab, sub for all others"
     )]
     NoId,
 }
@@ -139,6 +139,7 @@ impl JwtLogin {
         let value = |name: &str| self.claim(name);
         let (has, is_true) = (|name| value(name).is_some(), |name| value(name) == Some("true"));
         let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
+        let is_whole_ref = |name| value(name).is_none_or(|path| path.starts_with("refs/"));
         match kind {
             IssuerKind::GitHub => vec![
                 (
@@ -153,6 +154,16 @@ impl JwtLogin {
                     has("environment") || has("ref") && has("event_name"),
                     "a login from GitHub needs environment=NAME, or both ref=refs/heads/BRANCH and event_name=push: otherwise other branches, or pull requests, could log in",
                 ),
+                (
+                    is_whole_ref("ref"),
+                    "GitHub sends the whole ref: write ref=refs/heads/BRANCH or ref=refs/tags/TAG",
+                ),
+                (
+                    has("environment")
+                        || value("event_name")
+                            .is_none_or(|event| !event.starts_with("pull_request")),
+                    "anybody who opens a pull request starts such a job: name an environment with required reviewers, or event_name=push",
+                ),
             ],
             IssuerKind::GitLab => vec![
                 (
@@ -166,6 +177,10 @@ impl JwtLogin {
                 (
                     has("ref_path") || has("environment") && is_true("environment_protected"),
                     "a login from GitLab needs ref_path=refs/heads/BRANCH, or both environment=NAME and environment_protected=true",
+                ),
+                (
+                    is_whole_ref("ref_path"),
+                    "GitLab sends the whole path: write ref_path=refs/heads/BRANCH or ref_path=refs/tags/TAG",
                 ),
             ],
             IssuerKind::Kubernetes => vec![
@@ -269,16 +284,19 @@ mod tests {
         let protected = "project_id=1 ref_protected=true";
         for (kind, claims, is_safe) in [
             (GitHub, "repository_id=1 environment=e", true),
-            (GitHub, "repository_id=1 ref=r event_name=push job_workflow_ref=w", true),
+            (GitHub, "repository_id=1 ref=refs/heads/r event_name=push job_workflow_ref=w", true),
+            (GitHub, "repository_id=1 ref=main event_name=push", false),
+            (GitHub, "repository_id=1 ref=refs/heads/r event_name=pull_request_target", false),
             (GitHub, "repository_id=1", false),
-            (GitHub, "repository_id=1 ref=r", false),
+            (GitHub, "repository_id=1 ref=refs/heads/r", false),
             (GitHub, "repository_id=shop/web environment=e", false),
             (GitHub, "repository_id=1 environment=e sub=repo:a/b", false),
-            (GitLab, &format!("{protected} ref_path=r"), true),
+            (GitLab, &format!("{protected} ref_path=refs/heads/r"), true),
+            (GitLab, &format!("{protected} ref_path=main"), false),
             (GitLab, &format!("{protected} environment=e environment_protected=true"), true),
             (GitLab, &format!("{protected} environment=e"), false),
-            (GitLab, "project_id=1 ref_protected=false ref_path=r", false),
-            (GitLab, "sub=s job_project_id=1 ref_protected=true ref_path=r", false),
+            (GitLab, "project_id=1 ref_protected=false ref_path=refs/heads/r", false),
+            (GitLab, "sub=s job_project_id=1 ref_protected=true ref_path=refs/heads/r", false),
             (Kubernetes, &format!("sub=system:serviceaccount:a:b {ACCOUNT_UID}=u"), true),
             (Kubernetes, &format!("sub=b {ACCOUNT_UID}=u"), false),
             (Kubernetes, "sub=system:serviceaccount:a:b", false),

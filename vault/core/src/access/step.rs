@@ -7,7 +7,9 @@ use std::sync::Arc;
 use pki::public::KeyDigest;
 use pki::ssh::Fingerprint;
 
-use super::identity::{Binding, CodeDigest, Identity, Invitation, Login, Session, Voucher};
+use super::identity::{
+    Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher,
+};
 use super::issuer::Issuer;
 use super::names::{IssuerName, SubjectName};
 use super::policy::{Credential, Policy};
@@ -115,6 +117,7 @@ impl Policy {
     /// Whatever lets somebody act as a subject is as good as giving all of its bindings.
     pub fn needs(&self, step: &Step, now: Timestamp) -> Vec<Need> {
         let everybody = Need::of_all(Verb::Write, Kind::Access);
+        let lasting = |until| Need { until, ..Need::of_all(Verb::Write, Kind::Access) };
         let all_of = |subject: &SubjectName| {
             let bindings = self.bindings_of(subject.as_str()).iter();
             bindings.filter(|one| now < one.until).map(Need::to_grant)
@@ -140,21 +143,17 @@ impl Policy {
                 let subjects =
                     known.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
                 let given = subjects.filter(|_| opens).flat_map(all_of);
-                let given = given.chain(change.grant.iter().map(Need::to_grant));
+                // No file shows a token, and it has whatever its identity is granted later.
+                let token = change.add_token.iter().map(|token| lasting(token.until));
+                let given = given.chain(change.grant.iter().map(Need::to_grant)).chain(token);
                 [everybody].into_iter().chain(given).collect()
             }
             Step::Group { name, add, .. } => {
                 [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
             }
             Step::Remove(_) => vec![everybody],
-            // Whoever chooses an issuer's keys can log in as all who come by it.
-            Step::SetIssuer(issuer) => {
-                let subjects = self.subjects_of_issuer(&issuer.name);
-                let identities = subjects.iter().filter_map(|name| self.identity(name.as_str()));
-                let given = subjects.iter().chain(identities.flat_map(|one| &one.groups));
-                let own = [Need::of_all(Verb::Write, Kind::Cluster), everybody];
-                own.into_iter().chain(given.flat_map(all_of)).collect()
-            }
+            // Whoever chooses an issuer's keys can log in as all who will ever come by it.
+            Step::SetIssuer(_) => vec![Need::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)],
             Step::RemoveIssuer { .. } => vec![Need::of_all(Verb::Write, Kind::Cluster), everybody],
             Step::Request(step) => self.needs_of_request(step, now),
             Step::Apply(batch) => self.needs_of_batch(batch, now),
@@ -547,7 +546,7 @@ impl fmt::Display for IdentityChange {
             grant.as_ref().map(|binding| format!("grant {binding}")),
             is_suspended.map(|is| format!("{} {name}", if is { "suspend" } else { "resume" })),
             until.map(|until| match until {
-                super::identity::FOREVER => format!("{name} has no end"),
+                FOREVER => format!("{name} has no end"),
                 until => format!("{name} ends at {}", until.to_second()),
             }),
             add_login.as_ref().map(|login| format!("{name} logs in by {login}")),

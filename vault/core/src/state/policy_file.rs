@@ -18,6 +18,8 @@ use crate::time::Timestamp;
 
 /// Notes of one plan that are about single lines.
 const LINE_NOTES_MAX: usize = 20;
+/// Bindings that one note names.
+const ROLES_NAMED: usize = 3;
 
 /// What applying a file would do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,6 +108,7 @@ impl State {
             .chain(next.told_groups())
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
+        notes.extend(differences.iter().filter_map(|one| self.note_on_login(one, &next, now)));
         let manages =
             |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
         if manages(&rights)
@@ -183,16 +186,34 @@ impl State {
     ) {
         let is_by_provider =
             |login: &Login| login.issuer().is_some_and(|issuer| self.policy.is_for_people(issuer));
-        let people = self
-            .policy
-            .identities()
-            .filter(|one| !one.logins.is_empty() && one.logins.iter().all(is_by_provider));
+        let people = self.policy.identities().filter(|one| {
+            one.logins.iter().any(is_by_provider)
+                && (one.is_suspended || one.logins.iter().all(is_by_provider))
+        });
         for person in people.filter(|one| !is_named(one)) {
             facts.remove(&Fact::Identity(person.name.clone()));
             for login in &person.logins {
                 facts.remove(&Fact::Login(person.name.clone(), login.clone()));
             }
         }
+    }
+
+    /// No identity gains a right by a login, and yet its holder gains all that the identity has.
+    fn note_on_login(
+        &self,
+        (fact, _, said): &Difference,
+        next: &Policy,
+        now: Timestamp,
+    ) -> Option<String> {
+        let (Fact::Login(name, _), Some(said)) = (fact, said) else { return None };
+        self.policy.identity(name.as_str())?;
+        let rights = next.rights_of_subject(name, now);
+        let mut roles: Vec<_> =
+            rights.bindings().map(|one| format!("{} over {}", one.role, one.names)).collect();
+        let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
+        roles.extend((rest > 0).then(|| format!("and {rest} more")));
+        let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
+        Some(format!("Whoever has the login in line {} becomes {name}: {roles}.", said.line))
     }
 
     /// No line shows a token, and they go with their identity.

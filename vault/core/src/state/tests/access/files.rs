@@ -244,6 +244,12 @@ fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() 
         assert_eq!(world.plan(None, file).unwrap().changes, []);
     }
     assert_eq!(world.state.policy().identity("ann").map(|one| one.logins.len()), Some(1));
+    // Also with another login, if she is suspended: the provider would let her in again under a new name.
+    world.root([change("ann", |ann| {
+        ann.add_login = Some(crate::access::Login::SshKey(Fingerprint(bytes_of("ann"))));
+        ann.is_suspended = Some(true);
+    })]);
+    assert_eq!(world.plan(None, short).unwrap().changes, []);
 }
 
 #[test]
@@ -271,4 +277,12 @@ fn one_apply_has_no_more_changes_than_the_audit_holds() {
     for file in [file(PLAN_CHANGES_MAX + 1, 4), file(PLAN_CHANGES_MAX, 60)] {
         assert!(world.plan(None, &file).unwrap_err().text.contains("in several steps"));
     }
+}
+
+#[test]
+fn a_plan_says_what_the_holder_of_a_new_login_becomes() {
+    let world = shop();
+    let login = format!("login boss ssh {}", Fingerprint(bytes_of("another")));
+    let plan = world.plan(None, &format!("{login}\n{}", world.export(None))).unwrap();
+    assert_eq!(plan.notes, ["Whoever has the login in line 1 becomes boss: admin over *."]);
 }

@@ -265,3 +265,14 @@ fn nothing_that_an_older_manager_cannot_read_is_proposed_to_it() {
     }
     assert_eq!(since(&log_in("a", "a", None)), PEOPLE);
 }
+
+#[test]
+fn an_admin_for_an_hour_leaves_no_token_and_no_issuer_behind_for_rights_that_come_later() {
+    let mut world = world_of(&["temp"]);
+    let hour = world.later(3_600);
+    world.root([give("temp admin *", hour)]);
+    assert_eq!(world.asked("temp", token("bot", "a", hour.nanos())), "");
+    for action in [token("bot", "a", world.later(3_601).nanos()), set(corp())] {
+        assert!(world.asked("temp", action.clone()).contains("only until"), "{action:?}");
+    }
+}

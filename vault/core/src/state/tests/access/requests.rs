@@ -93,7 +93,7 @@ fn nobody_approves_their_own_request_as_root_by_a_group_or_by_another_login() {
     for caller in [Caller::Root, Caller::Operator] {
         let refusal =
             world.apply(local(caller), closing("r", Verdict::Approved, None)).unwrap_err();
-        assert_says(&refusal.to_string(), "must come from an identity other than ci");
+        assert_says(&refusal.to_string(), "cannot approve: ci might be behind them");
     }
     world.root([change("ci", |one| one.add_login = Some(Login::User(node, 1000)))]);
     let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
