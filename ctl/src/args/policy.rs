@@ -32,7 +32,7 @@ const TEST_HELP: &str = "\
 Needs no cluster. The tests are lines of the policy file, or of a second file:
   can alice read secret/shop-db
   cannot ci-shop read secret/prod-*
-'can' must hold for all of the names, 'cannot' for each of them. A file with a scope is tested by
+'can' passes if every name is allowed, 'cannot' if none is. A file with a scope is tested by
 its own grants alone. Exits with 0 if all hold, with 2 if one does not, with 1 if a file is wrong.
 
 Example:
@@ -55,7 +55,7 @@ pub(crate) enum RequestCommand {
                       Root has no identity, and so grants instead.\n\nExample:\n  coffer access approve ID"
     )]
     Approve {
-        /// Do not ask for confirmation
+        /// Do not ask for confirmation; needed without a terminal
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]

@@ -125,6 +125,14 @@ fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
     as_root(&node, &format!("access trust second {main} ref=main"));
     refused(on_gitlab("login", &audience), "fits several identities: ci, second");
     assert!(on_gitlab("login --as second", &audience).said().contains(" as second, "));
+    let another = main.replace("42", "77");
+    let screen =
+        as_root(&node, &format!("access trust second {another} --role deployer --names a-*"));
+    assert!(
+        screen.contains("second existed already") && screen.contains("project_id=42"),
+        "{screen}"
+    );
+    assert!(!screen.contains("coffer exec"), "a deployer reads no value: {screen}");
 
     let (sub, file) = ("system:serviceaccount:shop:web", job.home().path("jwt"));
     as_root(

@@ -21,14 +21,16 @@ fn somebody_else_approves_a_request_and_the_audit_has_its_reason() {
         "{asked}"
     );
 
-    refused(dana.coffer(&format!("access approve {id}")), "cannot approve your own request");
-    refused(node.coffer(&["access", "approve", id]), "grant dana reader 'shop-*' --for 90m");
+    refused(dana.coffer(&format!("access approve -y {id}")), "cannot approve your own request");
+    refused(node.coffer(&["access", "approve", "-y", id]), "grant dana reader 'shop-*' --for 90m");
     let listed = lea.coffer("access requests").said();
     assert!(
         listed.contains("incident-7") && listed.contains("secret/shop-* (today: shop-db)"),
         "{listed}"
     );
-    let approved = lea.coffer(&format!("access approve {id}")).said();
+    let unseen = lea.coffer(&format!("access approve {id}"));
+    assert!(unseen.code == Some(1) && unseen.stderr.contains("nothing was approved"), "{unseen:?}");
+    let approved = lea.coffer(&format!("access approve -y {id}")).said();
     assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
     assert_eq!(dana.coffer("secret read shop-db").said(), "value");
     refused(dana.coffer("secret rm shop-db"), "coffer access request developer 'shop-db'");

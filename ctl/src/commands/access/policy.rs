@@ -181,13 +181,9 @@ fn screen(plan: &PolicyPlan) -> String {
         let mut effects: Vec<_> = plan.effects.iter().map(effects::sentence).collect();
         if plan.has_more_effects {
             effects.push("... and more, which are not listed".to_owned());
-        } else if effects.is_empty() {
-            effects.push("No identity gains or loses a right.".to_owned());
         }
-        parts.extend([
-            plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"),
-            effects.join("\n"),
-        ]);
+        parts.push(plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"));
+        parts.extend((!effects.is_empty()).then(|| effects.join("\n")));
     }
     let refusal =
         (!plan.refusal.is_empty()).then(|| format!("You may not apply this: {}", plan.refusal));

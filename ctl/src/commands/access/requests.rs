@@ -112,7 +112,13 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let all = Client::connect(host).await?.requests().await?;
     if let Some(request) = all.iter().find(|one| one.id == id.as_str() && one.status == "open") {
         out::progress(screen(request))?;
-        if !yes && io::stdin().is_terminal() && !confirm::is_confirmed(host, "Approve it?") {
+        // The requester sends this command line: nothing is approved unseen.
+        if !yes && !io::stdin().is_terminal() {
+            return Err(Failure::new(
+                "nothing was approved: standard input is not a terminal. If you mean it, add -y (--yes)",
+            ));
+        }
+        if !yes && !confirm::is_confirmed(host, "Approve it?") {
             return Err(AccessError::Cancelled.into());
         }
     }

@@ -5,7 +5,9 @@ use std::io::IsTerminal as _;
 
 use vault_core::access::IssuerKind;
 use vault_core::access::JwtLogin;
+use vault_core::access::Kind;
 use vault_core::access::Names;
+use vault_core::access::Verb;
 use zeroize::Zeroizing;
 
 use super::confirm_all_names;
@@ -25,6 +27,7 @@ use crate::client::Client;
 use crate::client::IdentityChange;
 use crate::client::NewLogin;
 use crate::client::NewWay;
+use crate::client::Subject;
 use crate::clock;
 use crate::commands::login::JWT_VARIABLE;
 use crate::commands::login::POD_FOLDER;
@@ -84,23 +87,38 @@ async fn add(
     }
     let (client, addr) = (Client::connect(host).await?, addr.clone().unwrap_or_default());
     let login = NewLogin { name: name.to_string(), binding: binding.clone(), addr, way: Some(way) };
+    let known = client.subjects().await?.into_iter().find(|one| one.name == name.as_str());
+    let shared = known.as_ref().map(shared_rights);
     let added = client.add_login(login).await?;
     let Some(binding) = binding else {
-        return Ok((
-            added,
-            format!("To give {name} rights: coffer access grant {name} ROLE NAMES"),
-        ));
+        let advice = || format!("To give {name} rights: coffer access grant {name} ROLE NAMES");
+        return Ok((added, shared.unwrap_or_else(advice)));
     };
     // A token is shown once: nothing may fail before that.
     let reach = client.grant(&binding, true).await.as_ref().map(fitting).unwrap_or_default();
-    Ok((added, format!("{name} is {}. {reach}", words::role_over_names(&binding))))
+    let granted = format!("{name} is {}. {reach}", words::role_over_names(&binding));
+    Ok((added, [granted].into_iter().chain(shared).collect::<Vec<_>>().join("\n")))
+}
+
+/// What an identity had before this login: whoever wanted a second pipeline with other rights wanted another name.
+fn shared_rights(known: &Subject) -> String {
+    let logins = known.logins.iter().map(|login| format!("logs in by {login}"));
+    let tokens = known.tokens.iter().map(|token| format!("logs in by the token {}", token.id));
+    let roles = known.bindings.iter().map(|one| format!("is {}", words::role_over_names(one)));
+    let groups = known.groups.iter().map(|group| format!("is in the group {group}"));
+    let name = &known.name;
+    let first =
+        format!("Note: {name} existed already, and each of its logins has all of its rights.");
+    let had =
+        logins.chain(tokens).chain(roles).chain(groups).map(|fact| format!("  {name} {fact}"));
+    [first].into_iter().chain(had).collect::<Vec<_>>().join("\n")
 }
 
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
     let until = args.end.seen_from(clock::now_ns()).unwrap_or(0);
     let (added, rights) = add(host, &args.program, until, NewWay::Jwt(login.to_string())).await?;
-    let ProgramArgs { name, names, .. } = &args.program;
+    let ProgramArgs { name, names, role, .. } = &args.program;
     let secret =
         names.as_ref().map(Names::as_str).filter(|one| !one.ends_with('*')).unwrap_or("NAME");
     let all = Client::connect(host).await?.issuers().await?.into_iter();
@@ -113,7 +131,11 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         Some(_) => ", with a CA that an admin gave",
         None => "",
     };
-    let job = job(&added, (&issuer.kind, &login), name.as_str(), secret);
+    let work = match role {
+        Some(role) if !role.has(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
+        Some(_) | None => format!("coffer exec --secret VALUE={secret} -- ./your-command"),
+    };
+    let job = job(&added, (&issuer.kind, &login), name.as_str(), &work);
     Ok(out::line(format_args!(
         "{name} logs in by: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
         issuer.url
@@ -121,32 +143,31 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
 }
 
 /// What to put into the job, as its service wants it.
-fn job(added: &AddedLogin, (kind, by): (&str, &JwtLogin), name: &str, secret: &str) -> String {
+fn job(added: &AddedLogin, (kind, by): (&str, &JwtLogin), name: &str, work: &str) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
-    let read = format!("coffer exec --secret VALUE={secret} -- ./your-command");
     let environment = by.claim("environment").map(|name| format!("environment: {name}\n    "));
     let environment = environment.unwrap_or_default();
     match IssuerKind::parse(kind) {
         Ok(IssuerKind::GitHub) => format!(
             "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
              {environment}permissions:\n      id-token: write\n      contents: read\n    \
-             steps:\n      - run: {login}\n      - run: {read}"
+             steps:\n      - run: {login}\n      - run: {work}"
         ),
         Ok(IssuerKind::GitLab) => format!(
             "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
              {environment}id_tokens:\n      {JWT_VARIABLE}:\n        aud: {audience}\n    \
-             script:\n      - {login}\n      - {read}"
+             script:\n      - {login}\n      - {work}"
         ),
         Ok(IssuerKind::Kubernetes) => format!(
             "Give the pod this volume, and mount it at {POD_FOLDER}:\n\n    \
              - name: coffer\n      projected:\n        sources:\n          - serviceAccountToken:\n              \
              path: jwt\n              audience: {audience}\n              expirationSeconds: 600\n\n\
-             Then run this in the pod:\n\n    {login}\n    {read}"
+             Then run this in the pod:\n\n    {login}\n    {work}"
         ),
         Ok(IssuerKind::Oidc) => format!("{name} can log in now:\n\n    coffer login {line} --oidc"),
         Ok(IssuerKind::Jwt) | Err(_) => format!(
-            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {read}"
+            "Have the program get a JWT with the audience {audience}, and run:\n\n    {login} --jwt-file FILE\n    {work}"
         ),
     }
 }
