@@ -80,19 +80,21 @@ impl Group {
         for (group, settings) in [(self.all(), &self.of_all), (&self.path, &self.of_task)] {
             // Runtimes such as Java's read their limits there.
             fs::set_permissions(group, fs::Permissions::from_mode(0o755)).map_err(at("chmod"))?;
-            for setting in settings {
-                match setting.write(group) {
-                    // Version 1 lowers no limit below what is in use: the tasks of the daemon before keep theirs.
-                    Err(error) if error.kind() == ErrorKind::ResourceBusy && !self.is_v2 => {}
-                    written => written.map_err(at(&setting.file))?,
-                }
-            }
+            settings.iter().try_for_each(|setting| self.set(group, setting))?;
         }
         let taken = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
         if taken.is_empty() {
             return Ok(());
         }
         close_ports(&self.path, &taken, &self.closed_ports).map_err(at("closing the node port"))
+    }
+
+    fn set(&self, group: &Path, setting: &Setting) -> Result<(), GroupError> {
+        match setting.write(group) {
+            // Version 1 lowers no limit below what is in use: the tasks of the daemon before keep theirs.
+            Err(error) if error.kind() == ErrorKind::ResourceBusy && !self.is_v2 => Ok(()),
+            written => written.map_err(at(&setting.file)),
+        }
     }
 
     /// Moves the calling process, which has one thread, into it.
