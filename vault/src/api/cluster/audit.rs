@@ -46,6 +46,10 @@ async fn relay(
         let (asked, answer) = tokio::select! {
             question = questions.recv() => question?,
             () = worker.closed() => return None,
+            unasked = pages.message() => {
+                let refusal = Status::invalid_argument("a page that nobody asked for");
+                return worker.send(Err(unasked.transpose()?.err().unwrap_or(refusal))).await.ok();
+            }
         };
         worker.send(Ok(asked)).await.ok()?;
         let page = timeout(ANSWER_MAX, pages.message()).await.ok()?.ok()??;
