@@ -27,7 +27,7 @@ use pki::issued::Record as Issued;
 use vault_core::access::Caller;
 use vault_core::attribution::Note;
 use vault_core::audit::{DAY_SECS, Log, SinkFacts};
-use vault_core::command::{Actor, Outcome};
+use vault_core::command::Outcome;
 use vault_core::places::LimitKey;
 
 use crate::os::{counted_as, simulation};
@@ -211,8 +211,9 @@ impl Audit {
     pub fn written(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
         let fresh = records.into_iter().filter(|one| one.index > *one.log().of(&shared.exported));
-        let key = |record: &Record| counted_for(&record.actor).filter(|_| record.outcome != 0);
-        shared.push(fresh.map(|record| Called { key: key(&record), record }));
+        let key = |record: &Record| (record.outcome != 0).then(|| counted_for(record)).flatten();
+        shared
+            .push(fresh.flat_map(Record::split).map(|record| Called { key: key(&record), record }));
     }
 
     /// The code that the audit keeps of an outcome.
@@ -268,9 +269,11 @@ impl Shared {
 }
 
 /// Whom a change that was refused is counted for. Root and the cluster itself are not limited.
-fn counted_for(actor: &Actor) -> Option<LimitKey> {
-    if let Some(key) = actor.key {
-        return Some(LimitKey::Client(*key.bytes()));
+fn counted_for(Record { actor, attribution, .. }: &Record) -> Option<LimitKey> {
+    // By the name: each login has another key. Keys that are nobody's count together.
+    if actor.key.is_some() {
+        let digest = ring::digest::digest(&ring::digest::SHA256, attribution.identity.as_bytes());
+        return Some(LimitKey::Client(digest.as_ref().try_into().unwrap_or_default()));
     }
     actor.caller.filter(|caller| *caller == Caller::Operator)?;
     let Some(client) = &actor.client else { return Some(LimitKey::User(counted_as(actor.uid))) };

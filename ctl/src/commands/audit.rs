@@ -38,6 +38,14 @@ enum AuditError {
 
 pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
     const CALLS: &[&str] = &["changes", "reads", "calls"];
+    // Whoever gives a value to a service can have it printed, and not every open is recorded.
+    const WAYS_TO_READ: [&str; 5] = [
+        "Secrets/Read",
+        "Configs/Inspect",
+        "open",
+        "Services/CreateService",
+        "Services/UpdateService",
+    ];
     let (args, logs, node) = match args.command {
         Some(AuditCommand::Verify { since, opens, format }) => {
             return verify::verify(host, opens, &since, format.as_deref()).await;
@@ -49,9 +57,9 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         Some(AuditCommand::Reads { name, mut query }) => {
             query.object.push(name);
             if query.call.is_empty() {
-                query.call = ["Secrets/Read", "Configs/Inspect", "open"].map(str::to_owned).into();
+                query.call = WAYS_TO_READ.map(str::to_owned).into();
             }
-            (query, &["reads", "calls", "opens"][..], "")
+            (query, &["changes", "reads", "calls", "opens"][..], "")
         }
     };
     let format = LineFormat::parse(args.format.as_deref())?;

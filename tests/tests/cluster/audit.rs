@@ -30,10 +30,14 @@ fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silen
         .iter()
         .for_each(|line| drop(coffer(leader, line).said()));
     wait_until("it is removed", || coffer(leader, "secret rm db").code == Some(0));
-    let reads = "audit reads db --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
+    let reads = "audit reads DB --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
     for asked in [leader, follower] {
         wait_until("both are told, once", || {
-            coffer(asked, reads).stdout == "open,web,db\n/coffer.v1.Secrets/Read,,db\n"
+            let said = coffer(asked, reads).stdout;
+            said.split_once('\n').is_some_and(|(given, rest)| {
+                given.contains("CreateService")
+                    && rest == "open,web,db\n/coffer.v1.Secrets/Read,,db\n"
+            })
         });
     }
     assert_eq!(

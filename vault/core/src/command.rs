@@ -174,10 +174,12 @@ impl Action {
             Self::Remove(_, id) => vec![*id],
             Self::DestroyVersion(_, one) => vec![one.id],
             Self::Update(_, update) => vec![update.id],
-            Self::CreateService(id, _) | Self::RollbackService(id, _) | Self::RemoveService(id) => {
-                vec![id.object()]
+            Self::RollbackService(id, _) | Self::RemoveService(id) => vec![id.object()],
+            // Its tasks can read these in ways that leave no record of their own: by a template, or as files in memory.
+            Self::CreateService(id, spec) | Self::UpdateService(UpdateService { id, spec, .. }) => {
+                let granted = spec.task.grants.iter().map(|grant| grant.object);
+                [id.object()].into_iter().chain(granted).collect()
             }
-            Self::UpdateService(update) => vec![update.id.object()],
             Self::AdmitNode(node) => vec![node.id.object()],
             Self::ForceNewCluster(id)
             | Self::RenewNode(id, ..)

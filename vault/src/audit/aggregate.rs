@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use tonic::Code;
 use vault_core::attribution::Note;
+use vault_core::audit::Log;
 use vault_core::places::LimitKey;
 use vault_core::token_bucket::{Rate, TokenBucket};
 
@@ -52,7 +53,10 @@ impl Aggregator {
             return Some(record);
         }
         let kind = (record.actor.call, record.outcome);
-        let is_known = lines.counted.contains_key(&kind) || lines.counted.len() < KINDS_MAX;
+        // Keys that were handed out are never among the rest; few calls do that.
+        let is_known = lines.counted.contains_key(&kind)
+            || lines.counted.len() < KINDS_MAX
+            || record.log() == Log::Reads;
         let kind =
             if is_known { kind } else { (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0)) };
         let (index, address) = (record.index, record.actor.address);
@@ -118,6 +122,21 @@ mod tests {
         let times: usize = counted.iter().map(|one| usize::try_from(one.times).unwrap()).sum();
         assert_eq!(times, 2 * (10_000 - SINGLE_MAX));
         assert!(aggregator.is_empty() && counted.iter().all(|one| one.actor.pid == 0));
+    }
+
+    #[test]
+    fn a_join_token_that_is_fetched_in_a_flood_keeps_its_record() {
+        let (mut aggregator, call) =
+            (Aggregator::default(), vault_core::access::Call::SwarmJoinTokens.number());
+        for call in (200..300).chain([call]) {
+            aggregator.admit(0, Some(LimitKey::User(1000)), record(call));
+        }
+        assert!(
+            aggregator
+                .take(0, false)
+                .iter()
+                .any(|one| one.actor.call == call && one.log() == Log::Reads)
+        );
     }
 
     // Case 55.

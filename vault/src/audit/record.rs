@@ -23,7 +23,7 @@ const VERSION: u8 = 7;
 /// In place of a node that is not known.
 const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
 const ID_BYTES: usize = 25;
-/// Objects of one record; a batch of more is told by its first ones.
+/// Objects of one record. A change of more has several records; any other call is told by its first ones.
 const OBJECTS_MAX: usize = 1_000;
 /// The same for a change that was refused: whoever asks for it again and again is not to fill the files by that.
 const REFUSED_OBJECTS_MAX: usize = 10;
@@ -131,6 +131,18 @@ impl Record {
         (self.index, other.index) == (0, 0)
             && (&self.actor, self.outcome, &self.touched, &self.attribution)
                 == (&other.actor, other.outcome, &other.touched, &other.attribution)
+    }
+
+    /// The records of a change: as many as it takes to name every object, or the last ones could be changed unseen.
+    pub(super) fn split(mut self) -> Vec<Self> {
+        if self.outcome != 0 || self.touched.len() <= OBJECTS_MAX {
+            return vec![self];
+        }
+        let touched = std::mem::take(&mut self.touched);
+        touched
+            .chunks(OBJECTS_MAX)
+            .map(|some| Self { touched: some.to_vec(), ..self.clone() })
+            .collect()
     }
 
     /// Without the objects past those that a record names: few for a call that changed nothing.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use vault_core::access::Call;
 use vault_core::attribution::Attribution;
+use vault_core::command::Actor;
 use vault_core::id::ObjectId;
 use vault_core::time::Timestamp;
 
@@ -98,12 +99,12 @@ fn an_entry_that_is_applied_again_is_recorded_once() {
 #[test]
 fn a_refused_change_names_few_objects_and_is_none() {
     let folder = testing::folder();
-    let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 5_000]);
+    let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 1_001]);
     for (index, outcome) in [(1, 0), (2, 9)] {
         audit.written(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
     }
     let told: Vec<_> = all(&audit).iter().map(|one| (one.log(), one.touched.len())).collect();
-    assert_eq!(told, [(Log::Changes, 1_000), (Log::Calls, 10)]);
+    assert_eq!(told, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
 }
 
 // Case 55.
@@ -124,6 +125,20 @@ fn refused_changes_of_one_caller_are_counted_together_and_each_once() {
     let audit = open(&folder);
     audit.written((1..=1_000).map(member).collect());
     assert_eq!(all(&audit), before, "applied again after a crash");
+}
+
+#[test]
+fn refused_changes_are_counted_by_identity_whatever_the_session() {
+    let refused = |index: u64| {
+        let mut record = Record { outcome: 6, ..change(index) };
+        record.actor.key = Some(pki::public::KeyDigest::from_bytes([index.to_le_bytes()[0]; 32]));
+        "eve".clone_into(&mut record.attribution.identity);
+        record
+    };
+    let folder = testing::folder();
+    let audit = open(&folder);
+    audit.written((1..=1_000).map(refused).collect());
+    assert!(all(&audit).len() < 150);
 }
 
 #[test]

@@ -246,7 +246,8 @@ impl View {
             let removed = removed.map(|one| Removed {
                 kind: one.kind,
                 id: one.id,
-                name: one.name.to_string(),
+                // As names are compared.
+                name: one.name.to_ascii_lowercase(),
             });
             done.audited.push(audit::Record {
                 index,

@@ -1,7 +1,7 @@
 //! What commands name, and the words of refusals.
 
 use super::*;
-use crate::service::tests::spec;
+use crate::service::tests::{grant, granting, spec};
 use crate::state::tests::create_cluster;
 
 #[test]
@@ -97,6 +97,13 @@ fn an_action_names_what_it_acts_on_for_the_audit() {
         (Action::DestroyVersion(class, destroyed), &[1]),
         (Action::Update(class, updated), &[1]),
         (Action::CreateService(id(1).into(), Box::new(spec("web"))), &[1]),
+        (
+            Action::CreateService(
+                id(1).into(),
+                Box::new(granting("web", vec![grant(id(2), "a", "a")])),
+            ),
+            &[1, 2],
+        ),
         (Action::RemoveService(id(1).into()), &[1]),
         (Action::UpdateNode(node_updated), &[1]),
         (Action::RemoveNode(node, true), &[1]),

@@ -257,16 +257,18 @@ pub(in crate::api) async fn rotate_secrets(
     let mut guess = None;
     if let Some((_, view, rights)) = seen.filter(|_| only_changed) {
         guess = Some(manager.guess(&context, &rights)?);
+        let mut compared = Vec::new();
         for (is_new, version) in places.iter_mut().zip(&versions) {
             let object = writable(&view.state, &rights, class, &version.reference)?;
             *is_new = !manager.is_current(class, object, &version.value)?;
+            compared.push(object.id);
         }
         let mut are_new = places.iter();
         versions.retain(|_| are_new.next() != Some(&false));
         if versions.is_empty() {
             guess.into_iter().for_each(Guess::forgive);
             let (numbers, index) = (vec![0; places.len()], view.state.index());
-            return Ok(Response::new(v1::RotateValuesResponse { numbers, index }));
+            return Ok(convert::touching(v1::RotateValuesResponse { numbers, index }, compared));
         }
     }
     let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;

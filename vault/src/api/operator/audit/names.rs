@@ -46,7 +46,7 @@ fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
 impl Names {
     /// All that has or had this name.
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
-        let mut found = self.removals(nodes, name, NAMESAKES_MAX).await;
+        let mut found = self.removals(nodes, &name.to_ascii_lowercase(), NAMESAKES_MAX).await;
         let (state, folded) = (nodes.state(), Folded::of(name));
         let values = [state.secrets(), state.configs()]
             .into_iter()
