@@ -111,7 +111,7 @@ mod tests {
     fn whoever_calls_very_often_has_few_records_and_none_is_missing() {
         let mut aggregator = Aggregator::default();
         let mut alone = |key| {
-            let calls = (0..10_000).map(|count| record(count % 100));
+            let calls = (0..10_000).map(|count| record(200 + count % 100));
             calls.filter_map(|call| aggregator.admit(0, key, call)).count()
         };
         assert_eq!(alone(Some(LimitKey::User(1000))), SINGLE_MAX);
@@ -145,7 +145,7 @@ mod tests {
         let (mut aggregator, mut written) = (Aggregator::default(), Vec::new());
         let (secs, key, mut told_at) = (20_000, Some(LimitKey::User(1000)), 0);
         for now_secs in 0..secs {
-            let calls = (0..40).filter_map(|call| aggregator.admit(now_secs, key, record(call)));
+            let calls = (200..240).filter_map(|call| aggregator.admit(now_secs, key, record(call)));
             written.extend(calls.collect::<Vec<_>>());
             let counted = aggregator.take(now_secs, now_secs + 1 == secs);
             told_at = if counted.is_empty() { told_at } else { now_secs };

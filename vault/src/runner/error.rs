@@ -213,7 +213,7 @@ mod tests {
             assert_eq!(usize::from(step.number()), at, "{words}");
             assert_eq!(Step::from_number(step.number()), Some(step), "{words}");
         }
-        assert_eq!(Step::from_number(22), None);
+        assert_eq!(Step::from_number(24), None);
     }
 
     #[test]
