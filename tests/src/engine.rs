@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{Read, Write};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -40,6 +41,15 @@ const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdi
     && mount -t cgroup2 none /sys/fs/cgroup && exec \"$@\"";
 /// What an engine takes to end its containers' daemon with it.
 const ENDS_IN: Duration = Duration::from_secs(15);
+
+/// What the containers of an engine reach.
+#[derive(Clone, Copy)]
+enum Networks {
+    /// Nothing: such an engine asks little of the kernel.
+    None,
+    /// Each other by name on bridges, and their ports are published at the engine's address.
+    Bridges,
+}
 
 /// What an engine answered.
 #[derive(Debug)]
@@ -83,8 +93,17 @@ impl Engine {
         Self::together(1)?.pop()
     }
 
+    /// Starts one as people have it: with bridges, names of containers and published ports.
+    pub fn with_networks() -> Option<Self> {
+        Self::start(1, Networks::Bridges)?.pop()
+    }
+
     /// Starts so many that reach each other.
     pub fn together(count: usize) -> Option<Vec<Self>> {
+        Self::start(count, Networks::None)
+    }
+
+    fn start(count: usize, networks: Networks) -> Option<Vec<Self>> {
         let Some(programs) = programs() else {
             skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
             return None;
@@ -92,7 +111,7 @@ impl Engine {
         let hosts = Arc::new(Hosts::for_test(count)?);
         let start = |at| {
             let (scratch, hosts) = (Scratch::new(), Arc::clone(&hosts));
-            let child = command(&programs, &scratch, &hosts.host(at)).spawn();
+            let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
             Self { scratch, hosts, at, child: child.expect("it can be started") }
         };
         let engines: Vec<Self> = (0..count).map(start).collect();
@@ -162,9 +181,11 @@ impl Engine {
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
         let busybox = busybox.iter().find(|path| path.exists()).expect("the package has it");
         fs::copy(busybox, root.join("bin/busybox")).expect("the directory is ours");
-        for name in ["sh", "cat", "echo", "id", "ls", "sleep", "test", "touch"] {
+        for name in
+            ["sh", "cat", "echo", "httpd", "id", "ls", "nc", "sleep", "test", "touch", "true"]
+        {
             let link = root.join("bin").join(name);
-            std::os::unix::fs::symlink("busybox", link).expect("the directory is ours");
+            symlink("busybox", link).expect("the directory is ours");
         }
         let archive = archive.to_str().expect("it is ours");
         run("tar", &["-cf", archive, "."], &root).expect("tar is there");
@@ -222,9 +243,14 @@ impl Engine {
     }
 }
 
-fn command(programs: &Path, scratch: &Scratch, host: &str) -> Command {
-    let mut path = OsString::from(programs.join("usr/bin"));
-    for folder in ["usr/sbin", "sbin"] {
+fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -> Command {
+    // The package leaves this name to its script, which is not run.
+    let links = scratch.path("bin");
+    fs::create_dir(&links).expect("the directory is ours");
+    symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
+        .expect("the directory is ours");
+    let mut path = OsString::from(links);
+    for folder in ["usr/bin", "usr/sbin", "sbin"] {
         path.push(":");
         path.push(programs.join(folder));
     }
@@ -243,15 +269,19 @@ fn command(programs: &Path, scratch: &Scratch, host: &str) -> Command {
         .arg(scratch.path("pid"))
         .arg("--host")
         .arg(format!("unix://{}", scratch.path("docker.sock").display()))
-        .args(["--storage-driver", "vfs", "--bridge", "none", "--label", "shelf=3"])
-        .args(["--iptables=false", "--ip-masq=false", "--userland-proxy=false"])
+        .args(["--label", "shelf=3"])
         // Registries of tests have no certificates.
         .args(["--insecure-registry", "198.18.0.0/15"])
         .env("PATH", path)
         .env("LD_LIBRARY_PATH", programs.join("usr/lib/x86_64-linux-gnu"))
+        .env("XTABLES_LIBDIR", programs.join("usr/lib/x86_64-linux-gnu/xtables"))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
+    if matches!(networks, Networks::None) {
+        command.args(["--storage-driver", "vfs", "--bridge", "none"]);
+        command.args(["--iptables=false", "--ip-masq=false", "--userland-proxy=false"]);
+    }
     command
 }
 
