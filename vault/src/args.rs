@@ -72,7 +72,7 @@ pub struct Args {
         long,
         env = "COFFERD_LISTEN_ADDR",
         value_name = "IP:PORT",
-        default_value = "0.0.0.0:2377"
+        default_value_t = crate::os::address::DEFAULT_LISTEN
     )]
     pub listen_addr: SocketAddr,
 

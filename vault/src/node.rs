@@ -52,7 +52,7 @@ use crate::manager::{
     self, FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError,
 };
 use crate::manager::{disk_lock, manager_poll, node_sessions};
-use crate::os::address::{self, AddressError};
+use crate::os::address::AddressError;
 use crate::os::low_priority_runtime::LowPriorityRuntime;
 use crate::os::poll_limiter::PollLimiter;
 use crate::raft::View;
@@ -62,7 +62,7 @@ use crate::storage::diskkey::DiskKeyError;
 use crate::supervisor::FILES;
 use crate::supervisor::client::SupervisorClient;
 use join::{JoinError, Joined, Joining};
-use port::{NodePort, ServeNodes};
+use port::{Addresses, NodePort, ServeNodes};
 
 /// How long a join waits for its vote. Swarm's time.
 const JOIN_PATIENCE: Duration = Duration::from_secs(20);
@@ -278,7 +278,7 @@ impl Daemon {
     }
 
     async fn serving(self: Arc<Self>, manager: Manager) -> Result<Arc<Self>, ManagerError> {
-        let port = NodePort::bind(self.config.listen).await;
+        let port = self.bind_node_port().await;
         let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
         self.start_found_manager(manager, port).await;
         Ok(self)
@@ -441,10 +441,14 @@ impl Daemon {
     }
 
     /// Founds a cluster with this node as its first manager.
-    pub async fn init(&self, advertise: &str, autolock: bool) -> Result<Founded, InitError> {
+    pub async fn init(
+        &self,
+        addresses: Addresses<'_>,
+        autolock: bool,
+    ) -> Result<Founded, InitError> {
         let _alone = self.founding.lock().await;
         self.refuse_second()?;
-        let (port, addr) = self.node_port(advertise).await?;
+        let (port, addr) = self.first_node_port(addresses).await?;
         let founding = Founding { hostname: crate::os::hostname(), addr, autolock };
         let manager = Arc::new(
             manager::init_cluster(&self.config.state_dir, founding, self.config.limits.clone())
@@ -465,11 +469,11 @@ impl Daemon {
         remote: String,
         token: Zeroizing<String>,
         availability: Availability,
-        advertise: &str,
+        addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
         let _alone = self.founding.lock().await;
         self.refuse_second()?;
-        let (port, addr) = self.node_port(advertise).await?;
+        let (port, addr) = self.first_node_port(addresses).await?;
         let place = self.own_place(addr);
         let joining = Joining { remote, token, availability, place };
         let limits = self.config.limits.clone();
@@ -488,19 +492,6 @@ impl Daemon {
                 Ok((Role::Worker, self.work_at_once(*worker).await))
             }
         }
-    }
-
-    /// Refuses to listen elsewhere than it does: a client may name where.
-    pub fn require_listener(&self, asked: &str) -> Result<(), InitError> {
-        Ok(address::require_listener(asked, self.config.listen)?)
-    }
-
-    /// The node port, and where others reach it.
-    async fn node_port(&self, advertise: &str) -> Result<(NodePort, String), InitError> {
-        let port = NodePort::bind(self.config.listen).await.map_err(InitError::Port)?;
-        let listen = port.local_addr().map_err(InitError::Port)?;
-        let addr = address::advertised(advertise, self.config.advertise, listen)?;
-        Ok((port, addr.to_string()))
     }
 
     /// The cluster, and where this node stands in it.

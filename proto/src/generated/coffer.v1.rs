@@ -4141,8 +4141,8 @@ pub struct InitRequest {
     /// Whether managers lock their disks.
     #[prost(bool, tag = "3")]
     pub autolock: bool,
-    /// Where the node port is to listen: "IP", "IP:PORT" or an interface. Refused if it is not where the daemon listens; empty
-    /// for wherever that is.
+    /// Where the node port is to listen: "IP", "IP:PORT" or an interface. Refused if the daemon's flag names another place; empty
+    /// for wherever the daemon listens.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,
     /// Changes nothing: says what a new cluster would be made of, and which other managers answer. Asked without

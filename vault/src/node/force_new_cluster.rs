@@ -4,7 +4,6 @@
 use vault_core::limits::FORCE_PATIENCE;
 use vault_core::time::Timestamp;
 
-use super::port::NodePort;
 use super::{CallError, Daemon};
 use crate::manager::reports::{Heard, ask_all};
 use crate::manager::{Manager, ManagerError};
@@ -106,7 +105,7 @@ impl Daemon {
                 (again.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
-        let port = NodePort::bind(self.config.listen).await.map_err(ForceError::Port)?;
+        let port = self.bind_node_port().await.map_err(ForceError::Port)?;
         self.start_manager(manager.into(), port).await;
         found
     }

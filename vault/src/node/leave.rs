@@ -80,6 +80,8 @@ impl Daemon {
         }
         manager::remove_draft(home)?;
         self.locked.set(false);
+        // Whoever brings it into the next cluster says anew where it listens.
+        self.forget_listen_addr().ok();
         // What nobody took up ends with this.
         for task in self.held() {
             task.end(&self.config.inheritance.supervisor);

@@ -11,7 +11,6 @@ use vault_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
 use vault_core::unlock::{KeyTextError, UnlockKey};
 use zeroize::Zeroizing;
 
-use super::port::NodePort;
 use super::{CallError, Daemon};
 use crate::audit::Called;
 use crate::manager::{Manager, ManagerError};
@@ -120,7 +119,7 @@ impl Daemon {
         };
         let key = UnlockKey::parse(&text).inspect_err(|_| was_wrong())?;
         drop(text);
-        let port = NodePort::bind(self.config.listen).await.map_err(UnlockError::Port)?;
+        let port = self.bind_node_port().await.map_err(UnlockError::Port)?;
         let limits = self.config.limits.clone();
         let opened = Manager::open_with(&self.config.state_dir, Some(&key), limits).await;
         drop(key);

@@ -1,19 +1,31 @@
 //! The port where other nodes reach this one.
 
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::Daemon;
+use super::{Daemon, InitError};
+use crate::os::address::{self, DEFAULT_LISTEN};
 use crate::os::port_holder::port_holder;
 use crate::os::simulation::{self, Port};
 use crate::raft::Door;
+use crate::storage::folder::{self, RealFolder};
 use crate::tls::Tls;
 
 /// A Docker Swarm on the same machine has it, too.
 const SWARM_PORT: u16 = 2377;
+/// In the state directory: where the client that brought this node into its cluster had it listen.
+const CHOSEN: &str = "listen-addr";
+
+/// What a client says of a node that enters a cluster. Empty where it says nothing.
+#[derive(Clone, Copy, Default)]
+pub struct Addresses<'a> {
+    pub listen: &'a str,
+    pub advertise: &'a str,
+}
 
 /// Serves the calls of nodes at their port until the last one is done. It is handed in: this module does not know the API.
 pub type ServeNodes = fn(
@@ -44,6 +56,79 @@ impl NodePort {
     /// Where it listens: the port that the kernel chose, if it was asked to.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+}
+
+impl Daemon {
+    /// Refuses to listen elsewhere than it does.
+    pub fn require_listener(&self, asked: &str) -> Result<(), InitError> {
+        let listen = self.listen_addr().map_err(InitError::Port)?;
+        Ok(address::require_listener(asked, listen)?)
+    }
+
+    /// The node port of a node that is in no cluster yet, and where others reach it. Later starts listen there, too.
+    pub(super) async fn first_node_port(
+        &self,
+        addresses: Addresses<'_>,
+    ) -> Result<(NodePort, String), InitError> {
+        let chosen = address::chosen(addresses.listen, self.config.listen)?;
+        let port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
+        let (port, addr) = self.advertised(port, addresses.advertise)?;
+        let kept = match chosen {
+            Some(_) => self.keep_listen_addr(&port).await,
+            None => self.forget_listen_addr(),
+        };
+        kept.map_err(InitError::Port)?;
+        Ok((port, addr))
+    }
+
+    /// The node port, and where others reach it.
+    pub(super) async fn node_port(&self, advertise: &str) -> Result<(NodePort, String), InitError> {
+        self.advertised(self.bind_node_port().await, advertise)
+    }
+
+    pub(super) async fn bind_node_port(&self) -> io::Result<NodePort> {
+        NodePort::bind(self.listen_addr()?).await
+    }
+
+    fn advertised(
+        &self,
+        port: io::Result<NodePort>,
+        advertise: &str,
+    ) -> Result<(NodePort, String), InitError> {
+        let port = port.map_err(InitError::Port)?;
+        let listen = port.local_addr().map_err(InitError::Port)?;
+        let addr = address::advertised(advertise, self.config.advertise, listen)?;
+        Ok((port, addr.to_string()))
+    }
+
+    /// The daemon's own flag goes before what a client chose.
+    fn listen_addr(&self) -> io::Result<SocketAddr> {
+        if self.config.listen != DEFAULT_LISTEN {
+            return Ok(self.config.listen);
+        }
+        let path = self.config.state_dir.join(CHOSEN);
+        match fs::read_to_string(&path) {
+            Ok(text) => text.trim_end().parse().map_err(|_| {
+                let path = path.display();
+                io::Error::other(format!("{path} holds no IP:PORT: correct or remove it"))
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DEFAULT_LISTEN),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn keep_listen_addr(&self, port: &NodePort) -> io::Result<()> {
+        let (home, line) = (self.config.state_dir.clone(), format!("{}\n", port.local_addr()?));
+        let write = move || folder::replace(&RealFolder::open(&home)?, CHOSEN, line.as_bytes());
+        simulation::blocking(write).await?
+    }
+
+    pub(super) fn forget_listen_addr(&self) -> io::Result<()> {
+        match fs::remove_file(self.config.state_dir.join(CHOSEN)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Err(_) | Ok(()) => Ok(()),
+        }
     }
 }
 

@@ -28,6 +28,10 @@ impl Daemon {
         if self.manager().is_ok() {
             return Err(InitError::Exists);
         }
+        if self.refuse_second().is_ok() {
+            // A join that failed may have left one.
+            self.forget_listen_addr().map_err(InitError::Port)?;
+        }
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
         let founding = Founding { hostname: crate::os::hostname(), addr, autolock: false };

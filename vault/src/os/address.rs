@@ -8,6 +8,8 @@ use nix::sys::socket::{SockaddrIn6, SockaddrStorage};
 
 /// Swarm's port.
 const PORT: u16 = 2377;
+/// Where the daemon listens unless it is told otherwise, as Swarm does.
+pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
 
 /// An address that cannot be used. The texts are Swarm's where Swarm has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +26,10 @@ pub enum AddressError {
         "cofferd listens at {listen}, not at {asked}: leave the listen address out, or start cofferd with --listen-addr {wanted}"
     )]
     Elsewhere { asked: String, wanted: String, listen: SocketAddr },
+    #[error(
+        "listen address must be an IP address or network interface (with optional port number), not \"{0}\""
+    )]
+    NotAListenAddress(String),
     #[error("could not find the system's IP address - specify one with --advertise-addr")]
     NotFound,
 }
@@ -50,6 +56,20 @@ pub fn advertised(
         return Ok(SocketAddr::new(listen.ip(), port));
     }
     own_ip().map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
+}
+
+/// Where a node is to listen that enters a cluster, if not where the daemon does. Only a daemon that was left at its
+/// default takes another address.
+pub fn chosen(asked: &str, configured: SocketAddr) -> Result<Option<SocketAddr>, AddressError> {
+    match require_listener(asked, configured) {
+        Err(_) if configured == DEFAULT_LISTEN => match socket_address(asked, PORT) {
+            Some(address) => Ok(address),
+            None => of_interface(asked, PORT)?
+                .ok_or_else(|| AddressError::NotAListenAddress(asked.to_owned())),
+        }
+        .map(Some),
+        judged => judged.map(|()| None),
+    }
 }
 
 /// Refuses a listen address that is not the daemon's own: "IP" or the name of an interface, with a port or without one.
@@ -191,6 +211,27 @@ mod tests {
             let end = wanted.map(|wanted| format!("start cofferd with --listen-addr {wanted}"));
             assert_eq!(flag.is_some(), end.is_some(), "{asked} at {listen}: {flag:?}");
             assert!(flag.unwrap_or_default().ends_with(&end.unwrap_or_default()), "{asked}");
+        }
+    }
+
+    #[test]
+    fn only_a_daemon_at_its_default_takes_another_listen_address() {
+        for (asked, configured, expected) in [
+            ("", "0.0.0.0:2377", Ok(None)),
+            ("0.0.0.0", "0.0.0.0:2377", Ok(None)),
+            ("0.0.0.0:99", "0.0.0.0:2377", Ok(Some("0.0.0.0:99"))),
+            ("127.0.0.1", "0.0.0.0:2377", Ok(Some("127.0.0.1:2377"))),
+            ("lo:99", "0.0.0.0:2377", Ok(Some("127.0.0.1:99"))),
+            ("nothing0", "0.0.0.0:2377", Err(())),
+            ("0.0.0.0:2377", "127.0.0.1:99", Ok(None)),
+            ("0.0.0.0:98", "0.0.0.0:99", Err(())),
+        ] {
+            let expected = expected.map(|one| one.map(|one| one.parse().unwrap()));
+            assert_eq!(
+                chosen(asked, configured.parse().unwrap()).map_err(drop),
+                expected,
+                "{asked}"
+            );
         }
     }
 

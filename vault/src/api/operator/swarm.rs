@@ -19,6 +19,7 @@ use crate::api::admission::{Answers, Reader};
 use crate::api::errors::OrStatus as _;
 use crate::api::{convert, errors, read_consistency};
 use crate::manager::{self, Manager};
+use crate::node::port::Addresses;
 use crate::node::{Asked, CallError, Daemon, Prospect};
 use crate::raft::{Freshness, View};
 
@@ -44,8 +45,8 @@ impl Swarm for Daemon {
             let found = Some(remains_of(prospect));
             return Ok(Response::new(InitResponse { found, ..InitResponse::default() }));
         }
-        self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
         if force_new_cluster {
+            self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
             let found = Box::pin(self.force_new_cluster()).await;
             let found = found.map_err(|error| errors::of_force(&error))?;
             let manager = self.manager()?;
@@ -66,8 +67,9 @@ impl Swarm for Daemon {
                 unlock_key: String::new(),
             }));
         }
+        let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let founded =
-            self.init(&advertise_addr, autolock).await.map_err(|error| errors::of_init(&error))?;
+            self.init(addresses, autolock).await.map_err(|error| errors::of_init(&error))?;
         Ok(Response::new(InitResponse {
             node_id: founded.node_id.to_string(),
             worker_token: founded.tokens.worker.to_string(),
@@ -84,9 +86,9 @@ impl Swarm for Daemon {
         let asked = request.into_inner();
         let availability = nodes::availability(asked.availability());
         let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = asked;
-        self.require_listener(&listen_addr).map_err(|error| errors::of_init(&error))?;
+        let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
-        let joined = self.join(remote, token, availability, &advertise_addr).await;
+        let joined = self.join(remote, token, availability, addresses).await;
         let (role, done) = joined.map_err(|error| errors::of_init(&error))?;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
