@@ -1,29 +1,95 @@
-//! `/events`: what happens to objects, one JSON value after the other.
+//! `/events`: what happens to objects of the swarm and of the engine behind it, one JSON value after the other.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 
+use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::StatusCode;
-use hyper::body::{Bytes, Frame};
+use hyper::body::{Bytes, Frame, Incoming};
+use hyper::{Request, StatusCode};
 use proto::v1;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
+use vault_core::filter::Pairs;
 
-use crate::Backend;
 use crate::answer::{Answer, plain};
 use crate::calls::{self, ask};
 use crate::query::Query;
-use crate::time;
+use crate::refused::Refused;
+use crate::{Backend, time};
 
-const FILTERS: &[&str] =
-    &["type", "event", "scope", "label", "secret", "config", "node", "service", "network"];
-
-/// Kinds that Docker has events of.
+/// Kinds that a swarm has events of. Each is a filter, too.
 const KINDS: &[&str] = &["secret", "config", "node", "service"];
+/// The same for an engine.
+const KINDS_OF_ENGINE: &[&str] = &["container", "image", "volume", "network", "plugin", "daemon"];
+/// One event of an engine, with all labels of its container.
+const LINE_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) async fn follow(backend: &Backend, query: &Query) -> Answer {
-    let wanted = query.wanted(FILTERS)?;
+/// Whole lines.
+type Lines = BoxStream<'static, Result<Vec<u8>, Box<dyn Error + Send + Sync>>>;
+
+/// Of the swarm and the engine, those that the filters ask for. Where they ask for both, one is enough.
+pub(crate) async fn follow(backend: &Backend, query: &Query, request: Request<Incoming>) -> Answer {
+    let known = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
+    let wanted = query.wanted(&known)?;
+    let lines = if !asks_for(&wanted, "local", KINDS_OF_ENGINE, KINDS) {
+        of_swarm(backend, query, wanted).await?
+    } else if !asks_for(&wanted, "swarm", KINDS, KINDS_OF_ENGINE) {
+        of_engine(backend, request).await?
+    } else {
+        match (of_swarm(backend, query, wanted).await, of_engine(backend, request).await) {
+            (Ok(own), Ok(other)) if query.text("until").is_empty() => until_one_ends(own, other),
+            (Ok(own), Ok(other)) => Box::pin(own.merge(other)),
+            (Ok(one), Err(_)) | (Err(_), Ok(one)) => one,
+            (Err(refused), Err(_)) => return Err(refused),
+        }
+    };
+    let frames = lines.map(|lines| lines.map(|lines| Frame::data(Bytes::from(lines))));
+    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
+}
+
+/// Whether an event of this scope and one of these kinds can pass the filters.
+fn asks_for(wanted: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
+    wanted.admits("scope", |wanted| wanted == scope)
+        && wanted.admits("type", |kind| kinds.contains(&kind))
+        && other_kinds.iter().all(|kind| wanted.admits(kind, |_| false))
+}
+
+/// A client connects anew at the end of its stream. It would not notice that half of it is gone.
+fn until_one_ends(one: Lines, other: Lines) -> Lines {
+    let with_end = |lines: Lines| lines.map(Some).chain(stream::iter([None]));
+    Box::pin(with_end(one).merge(with_end(other)).map_while(|lines| lines))
+}
+
+async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Lines, Refused> {
+    let engine = backend.engine.as_ref().ok_or_else(Refused::no_engine)?;
+    let (head, body) = engine.pass(request).await?.into_parts();
+    if head.status != StatusCode::OK {
+        let text = "the Docker Engine of this machine refuses to tell of its events: check the API version";
+        return Err(Refused::new(head.status, text));
+    }
+    let mut rest = Vec::new();
+    Ok(Box::pin(body.into_data_stream().map(move |piece| {
+        rest.extend_from_slice(&piece?);
+        let lines = take_local(&mut rest);
+        if rest.len() > LINE_BYTES_MAX {
+            return Err("an event of the Docker Engine is too long".into());
+        }
+        Ok(lines)
+    })))
+}
+
+/// Takes all whole lines. Those of a swarm that the engine is in are left out: it is not this one.
+fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
+    let end = read.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    let lines: Vec<u8> = read.drain(..end).collect();
+    let is_local = |line: &&[u8]| {
+        serde_json::from_slice::<Value>(line).is_ok_and(|event| event["scope"] != "swarm")
+    };
+    lines.split_inclusive(|byte| *byte == b'\n').filter(is_local).flatten().copied().collect()
+}
+
+async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, Refused> {
     let (since, until) = (time::parse(query.text("since"))?, time::parse(query.text("until"))?);
     // Whoever asks for the past gets what is remembered of it.
     let after = since.map(|_| 0);
@@ -41,15 +107,14 @@ pub(crate) async fn follow(backend: &Backend, query: &Query) -> Answer {
             && wanted.admits("scope", |scope| scope == "swarm")
             && KINDS.iter().all(|kind| by_object(kind))
             && wanted.admits_labels("label", &attributes(event))
-            // A swarm of ours has no networks.
-            && wanted.admits("network", |_| false)
+            && KINDS_OF_ENGINE.iter().all(|kind| wanted.admits(kind, |_| false))
     };
-    let frames = events.filter_map(move |event| match event {
-        Ok(event) if is_wanted(&event) => Some(Ok(Frame::data(Bytes::from(line(&event))))),
+    let lines = events.filter_map(move |event| match event {
+        Ok(event) if is_wanted(&event) => Some(Ok(line(&event).into_bytes())),
         Ok(_) => None,
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
-    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
+    Ok(Box::pin(lines))
 }
 
 fn attributes(event: &v1::Event) -> BTreeMap<String, String> {
@@ -67,4 +132,34 @@ fn line(event: &v1::Event) -> String {
         "timeNano": event.at,
     });
     format!("{shown}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_say_who_is_asked() {
+        for (key, value, expected) in [
+            ("label", "a=b", (true, true)),
+            ("type", "secret", (true, false)),
+            ("service", "web", (true, false)),
+            ("scope", "swarm", (true, false)),
+            ("type", "container", (false, true)),
+            ("container", "web", (false, true)),
+            ("scope", "local", (false, true)),
+        ] {
+            let wanted = Pairs::of(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
+            let swarm = asks_for(&wanted, "swarm", KINDS, KINDS_OF_ENGINE);
+            let engine = asks_for(&wanted, "local", KINDS_OF_ENGINE, KINDS);
+            assert_eq!((swarm, engine), expected, "{key}={value}");
+        }
+    }
+
+    #[test]
+    fn an_engines_lines_go_on_whole_and_without_those_of_its_own_swarm() {
+        let mut read = b"{\"scope\":\"local\"}\n{\"scope\":\"swarm\"}\n{\"sco".to_vec();
+        assert_eq!(take_local(&mut read), b"{\"scope\":\"local\"}\n");
+        assert_eq!(read, b"{\"sco");
+    }
 }

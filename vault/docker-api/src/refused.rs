@@ -30,6 +30,15 @@ impl Refused {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not supported by this swarm"))
     }
 
+    /// What only an engine has, where none is open to the caller.
+    pub(crate) fn no_engine() -> Self {
+        Self::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "images, containers, networks and volumes are not supported without a Docker Engine, and none is open to \
+             you here: start cofferd with --runner docker, and ask as root",
+        )
+    }
+
     /// What Docker finds out by itself, before it asks a manager: without the mark of one.
     pub(crate) fn looked_up(self) -> Self {
         let (_, text) = self.message.split_once(DESC).unwrap_or(("", &self.message));

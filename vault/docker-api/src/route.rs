@@ -64,11 +64,7 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     if !is_own {
         return match &backend.engine {
             Some(engine) => engine.pass(request).await,
-            None => Err(Refused::new(
-                StatusCode::NOT_IMPLEMENTED,
-                "images, containers, networks and volumes are not supported without a Docker Engine, and none is open to \
-                 you here: start cofferd with --runner docker, and ask as root",
-            )),
+            None => Err(Refused::no_engine()),
         };
     }
     let query = Query::parse(address.query().unwrap_or_default())?;
@@ -81,6 +77,9 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
         return networks::answer(backend, rest, &query, request).await;
     }
     if ["GET", "HEAD"].contains(&method.as_str()) {
+        if names == ["events"] {
+            return Box::pin(events::follow(backend, &query, request)).await;
+        }
         return look(backend, &names, &query, version).await;
     }
     let (head, body) = request.into_parts();
@@ -100,7 +99,6 @@ async fn look(backend: &Backend, path: &[&str], query: &Query, version: u32) -> 
         ["_ping"] => Ok(info::ping(backend).await),
         ["version"] => info::version(backend).await,
         ["info"] => info::info(backend).await,
-        ["events"] => events::follow(backend, query).await,
         ["swarm"] => swarm::inspect(backend).await,
         ["swarm", "unlockkey"] => swarm::unlock_key(backend).await,
         ["nodes"] => nodes::list(backend, query).await,
