@@ -181,6 +181,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("node update --label-rm nothere HOST", ""),
     ("node promote HOST", ""),
     ("node demote HOST", ""),
+    ("node ls -f role=bogus", ""),
+    ("node ls -f membership=bogus", ""),
     ("node rm nothere", ""),
     ("swarm leave", ""),
     ("service ls", ""),
@@ -281,6 +283,13 @@ client.swarm.init(advertise_addr=sys.argv[2], listen_addr=sys.argv[2])
 secret = client.secrets.create(name="one", data=b"value", labels={"a": "b"})
 assert [one.name for one in client.secrets.list(filters={"name": "one"})] == ["one"]
 assert client.secrets.get(secret.id).attrs["Spec"]["Labels"] == {"a": "b"}
+try:
+    client.api._raise_for_status(client.api._post_json(
+        client.api._url("/secrets/one/update"), {"Name": "one", "Templating": {"Name": "golang"}},
+        params={"version": client.secrets.get("one").attrs["Version"]["Index"]}))
+    raise AssertionError("it is a template now")
+except docker.errors.APIError as error:
+    assert "only updates to Labels are allowed, not to Templating" in str(error), error
 config = client.configs.create(name="conf", data=b"port=1")
 assert base64.b64decode(client.configs.get(config.id).attrs["Spec"]["Data"]) == b"port=1"
 service = client.services.create(
@@ -300,7 +309,7 @@ except docker.errors.APIError as error:
     assert "is in use by the following service: web" in str(error), error
 kinds = [event["Type"] + " " + event["Action"] for event in
     client.events(decode=True, since=1, until=int(time.time()) + 1)]
-assert "secret create" in kinds and "service create" in kinds, kinds
+assert {"secret create", "service create", "container start"} <= set(kinds), kinds
 service.reload()
 service.scale(2)
 assert client.services.get("web").attrs["Spec"]["Mode"]["Replicated"]["Replicas"] == 2

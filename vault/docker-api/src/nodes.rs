@@ -60,6 +60,8 @@ async fn find(backend: &Backend, reference: &str) -> Result<v1::Node, Refused> {
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
+    query.require_one_of("role", &["manager", "worker"])?;
+    query.require_one_of("membership", &["accepted", "pending"])?;
     let trust = root_certificate::trust(backend).await?;
     let is_wanted = |node: &&v1::Node| {
         wanted.admits("id", |id| node.id.starts_with(id))
@@ -134,7 +136,6 @@ pub(crate) async fn update(
 ) -> Answer {
     let expected = query.version("node")?;
     let given = Given::of(body)?;
-    // A name is nothing to Swarm, and some clients send one.
     given.only(&["Name", "Labels", "Role", "Availability"])?;
     let (role, labels) = (role_from(&given.text("Role")?)?, given.labels("Labels")?);
     let availability = availability_from(&given.text("Availability")?)?;
@@ -148,6 +149,10 @@ pub(crate) async fn update(
         expected: Some(expected),
     };
     ask(calls::nodes(&backend.calls).update(request)).await?;
+    // Swarm keeps a name and does nothing with it. Clients send one by habit, and the answer has no place for a warning.
+    if !given.text("Name")?.is_empty() {
+        tracing::warn!(node = %node.id, "a Docker client named a node: the name is not kept, use a label");
+    }
     done(StatusCode::OK)
 }
 

@@ -91,7 +91,16 @@ impl Query {
         Ok(filters)
     }
 
-    /// The same for a list that is made here and knows these names.
+    /// Refuses a value of this filter that is none of these: an empty list would hide the mistake. The text is Swarm's.
+    pub(crate) fn require_one_of(&self, filter: &str, words: &[&str]) -> Result<(), Refused> {
+        let mut filters = self.filters()?.into_iter();
+        match filters.find(|(name, value)| name == filter && !words.contains(&value.as_str())) {
+            Some((_, value)) => Err(Refused::bad(format!("Invalid {filter} filter: '{value}'"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The filters of a list that is made here and knows these names.
     pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, Refused> {
         let wanted = Pairs::of(self.filters()?, known);
         wanted.map_err(|name| Refused::bad(format!("invalid filter '{name}'")))

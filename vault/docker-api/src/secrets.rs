@@ -180,6 +180,7 @@ pub(crate) async fn update(
     let expected = query.version(class.name())?;
     let (spec, same_value) = spec(class, Given::of(body)?, u32::MAX)?;
     let found = find(backend, class, reference).await?;
+    require_same_drivers(&spec, &found.spec.unwrap_or_default())?;
     let request = v1::UpdateValueRequest {
         reference: found.id,
         expected,
@@ -189,6 +190,19 @@ pub(crate) async fn update(
     };
     ask!(backend, class, update, request)?;
     done(StatusCode::OK)
+}
+
+/// A client may leave them out, or send back what it was shown.
+fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<(), Refused> {
+    for (name, given, known) in [
+        ("Driver", &given.driver, &known.driver),
+        ("Templating", &given.template_driver, &known.template_driver),
+    ] {
+        if !given.is_empty() && given != known {
+            return Err(Refused::bad(format!("only updates to Labels are allowed, not to {name}")));
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> Answer {
