@@ -1,6 +1,11 @@
 //! Managers that come back at another address.
 
+use std::io::Write;
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
+
 use tests::cluster::{form, id, leader, listed, nodes, status, text, voters};
+use tests::hosts::Hosts;
 use tests::node::own_address;
 use tests::peers::AdmitRequest;
 use tests::{Daemon, Impostor, Node, wait_until};
@@ -114,6 +119,31 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
     }
     wait_until("they go on", || names(&nodes[1]) == "before\n");
     nodes[2].secret("after", b"value");
+}
+
+#[test]
+fn a_listen_address_that_a_client_chose_holds_until_the_node_leaves() {
+    let Some(hosts) = Hosts::for_test(1) else { return };
+    let Some(node) = Node::for_test() else { return };
+    let node = node.on_host(&hosts, 0).listening_at("0.0.0.0:2377");
+    let is_open = |port: u16| TcpStream::connect((hosts.address(0), port)).is_ok();
+    let daemon = node.start();
+    // Only Docker's clients name one.
+    let body = r#"{"ListenAddr":"0.0.0.0:2400"}"#;
+    let mut socket = UnixStream::connect(node.socket()).unwrap();
+    write!(socket, "POST /swarm/init HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+        .unwrap();
+    let answer = std::io::read_to_string(socket).unwrap();
+    assert!(answer.contains(" 200 OK"), "{answer}");
+    let told = node.coffer(&["swarm", "join-token", "worker"]).said();
+    assert!(told.contains(&format!("{}:2400", hosts.address(0))), "{told}");
+    daemon.end();
+    let daemon = node.start();
+    assert_eq!((is_open(2400), is_open(2377)), (true, false));
+    node.coffer(&["swarm", "leave", "--force"]).said();
+    node.coffer(&["swarm", "init"]).said();
+    assert_eq!((is_open(2400), is_open(2377)), (false, true));
+    daemon.end();
 }
 
 #[test]

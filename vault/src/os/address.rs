@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
-use nix::ifaddrs::getifaddrs;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::{SockaddrIn6, SockaddrStorage};
 
 /// Swarm's port.
@@ -39,7 +39,7 @@ fn listed(addresses: &[IpAddr]) -> String {
 }
 
 /// The address to give to others: the one asked for, else the one configured, else the one listened on,
-/// else that of the route to the world.
+/// else that of the route to the world, else the only one that there is.
 pub fn advertised(
     asked: &str,
     configured: Option<SocketAddr>,
@@ -55,7 +55,9 @@ pub fn advertised(
     if !listen.ip().is_unspecified() {
         return Ok(SocketAddr::new(listen.ip(), port));
     }
-    own_ip().map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
+    let found =
+        own_ip().or_else(|| only_ip(getifaddrs().into_iter().flatten().filter_map(named_ip)));
+    found.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
 }
 
 /// Where a node is to listen that enters a cluster, if not where the daemon does. Only a daemon that was left at its
@@ -165,9 +167,37 @@ fn own_ip() -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
+fn named_ip(interface: InterfaceAddress) -> Option<(String, IpAddr)> {
+    Some((interface.interface_name, address_of(&interface.address?)?.ip()))
+}
+
+/// Of a machine without a default route, as Swarm finds it. The bridges of a Docker Engine lead to no other machine.
+fn only_ip(interfaces: impl Iterator<Item = (String, IpAddr)>) -> Option<IpAddr> {
+    let is_bridge = |name: &str| name.starts_with("docker") || name.starts_with("br-");
+    let mut outer =
+        interfaces.filter(|(name, ip)| ip.is_ipv4() && !ip.is_loopback() && !is_bridge(name));
+    let (_, first) = outer.next()?;
+    outer.next().is_none().then_some(first)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_with_one_address_of_its_own_needs_no_route_to_find_it() {
+        let all = [
+            ("lo", "127.0.0.1"),
+            ("docker0", "172.17.0.1"),
+            ("eth0", "10.0.0.1"),
+            ("eth1", "10.0.1.1"),
+        ];
+        for (count, expected) in [(2, None), (3, Some("10.0.0.1")), (4, None)] {
+            let some =
+                all[..count].iter().map(|(name, ip)| ((*name).to_owned(), ip.parse().unwrap()));
+            assert_eq!(only_ip(some), expected.map(|ip| ip.parse().unwrap()), "{count}");
+        }
+    }
 
     #[test]
     fn what_is_asked_for_goes_before_what_is_configured_and_found() {
