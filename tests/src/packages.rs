@@ -1,5 +1,5 @@
-//! Programs of others that tests ask: packages of Debian, of Python and of npm, downloaded once beside what cargo builds, and
-//! never installed.
+//! Programs of others that tests ask: packages of Debian, Python, npm and conda-forge, downloaded once beside what cargo
+//! builds, and never installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,16 @@ export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
 rm -rf var/cache/apt/* var/lib/apt/lists/*
 "#;
 
+/// Unpacks the packages in `$@` and all that they depend on, as if nothing were installed. None of their scripts is run.
+const WITH_DEPENDENCIES: &str = r#"
+mkdir -p debs/partial
+apt-get install --yes --download-only --no-install-recommends -o Debug::NoLocking=1 -o Dir::State::status=/dev/null \
+  -o Dir::Cache="$PWD/debs" -o Dir::Cache::archives="$PWD/debs" "$@"
+for package in debs/*.deb; do dpkg-deb -x "$package" .; done
+rm -rf debs usr/share/doc usr/share/man usr/share/locale
+mkdir -p -m 1777 tmp
+"#;
+
 /// A folder with what is in these packages of Debian; `None` where they cannot be had.
 pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
     made(name, |draft| {
@@ -25,6 +35,12 @@ pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
         let files: Vec<_> = files.filter_map(|name| name.into_string().ok()).collect();
         files.iter().try_for_each(|name| run("dpkg-deb", &["-x", name, "."], draft))
     })
+}
+
+/// The same with all that they depend on: the files of an image.
+pub fn debian_image(name: &str, packages: &[&str]) -> Option<PathBuf> {
+    let args = [&["-ec", WITH_DEPENDENCIES, "sh"], packages].concat();
+    made(name, |draft| run("sh", &args, draft))
 }
 
 /// The root of a clean Debian or Ubuntu; `None` where it cannot be had. Needs root.
@@ -38,6 +54,23 @@ pub fn debian_root() -> Option<PathBuf> {
 pub fn python(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-m", "pip", "install", "--quiet", "--target", "."], packages].concat();
     made(name, |draft| run("python3", &args, draft))
+}
+
+/// The source of a package of Python, with its tests; `None` where it cannot be had.
+pub fn python_source(package: &str, version: &str) -> Option<PathBuf> {
+    let (name, wanted) = (format!("{package}-{version}"), format!("{package}=={version}"));
+    made(&name, |draft| {
+        let download = ["-m", "pip", "download", "--no-deps", "--no-binary", package, &wanted];
+        run("python3", &download, draft)?;
+        run("tar", &["--strip-components=1", "-xf", &format!("{name}.tar.gz")], draft)
+    })
+}
+
+/// A folder with a package of conda-forge whose program does not mind being moved; `None` where it cannot be had, or
+/// without micromamba.
+pub fn conda(name: &str, package: &str) -> Option<PathBuf> {
+    let args = ["create", "--yes", "--prefix", "./env", "--channel", "conda-forge", package];
+    made(name, |draft| run("micromamba", &args, draft)).map(|own| own.join("env"))
 }
 
 /// A folder that Node.js finds these packages from; `None` where they cannot be had.
