@@ -1,11 +1,13 @@
 //! Containers that are nobody's tasks read secrets: what the documentation says of Compose, typed as it stands there.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
-use tests::engine::Engine;
-use tests::packages::debian;
+use tests::engine::{Engine, docker};
+use tests::packages::{conda, debian};
+use tests::wait::PATIENCE;
 use tests::{Node, Run, binaries, skipped, wait_until};
 
 /// Compose, and what of Python it needs.
@@ -43,50 +45,67 @@ fn documented() -> (String, String) {
     (file.replace("image: nginx:1.27", image), lines.to_owned())
 }
 
-#[test]
-fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
-    let Some(compose) = debian("compose", &PACKAGES) else {
-        return skipped("needs Debian's docker-compose: it is not there and cannot be downloaded");
+/// Debian's Compose 1.29, as words of a shell. `None`, said aloud, where it cannot be had.
+fn old_compose() -> Option<String> {
+    let Some(root) = debian("compose", &PACKAGES) else {
+        skipped("needs Debian's docker-compose: it is not there and cannot be downloaded");
+        return None;
     };
-    let Some(engine) = Engine::for_test() else { return };
-    let Some(node) = engine.image().and_then(|_| Node::for_test()) else { return };
+    let root = root.display();
+    Some(format!(
+        "PYTHONPATH={root}/usr/lib/python3/dist-packages /usr/bin/python3 {root}/usr/bin/docker-compose"
+    ))
+}
+
+/// A node that serves volumes to this engine.
+fn node_beside(engine: &Engine) -> Option<Node> {
+    let node = engine.image().and_then(|_| Node::for_test())?;
     let plugins = node.scratch().path("plugins");
+    let socket = plugins.join("coffer.sock").display().to_string();
+    engine.inside(&format!(
+        "mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock"
+    ));
     let environment = [
         ("COFFERD_VOLUMES", "1".to_owned()),
         ("COFFERD_PLUGIN_DIR", plugins.display().to_string()),
         ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
     ];
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-    let node = node.with_environment(environment);
+    Some(node.with_environment(environment))
+}
+
+/// Runs lines in the node's folder `shop`, with this Compose and with Docker's clients at this socket.
+fn typed(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
+    // Compose is a program of its own there.
+    let own = format!(
+        "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
+         else command docker \"$@\"; fi; }}\n"
+    );
+    let (mut shell, folder) = (Command::new("timeout"), node.scratch().path("shop"));
+    shell.arg(PATIENCE.as_secs().to_string());
+    shell.args(["sh", "-ec", &format!("{own}{lines}")]).current_dir(&folder);
+    let (docker, coffer) = (docker().expect("an engine runs"), binaries::coffer());
+    let programs = [docker.get_program().as_ref(), coffer.as_path()];
+    let programs = programs.map(|one| one.parent().unwrap().display().to_string());
+    shell
+        .env("PATH", format!("{}:/usr/bin:/bin", programs.join(":")))
+        .env("DOCKER_HOST", format!("unix://{}", socket.display()))
+        .env("DOCKER_CONFIG", &folder)
+        .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
+    Run::of(&mut shell, b"")
+}
+
+#[test]
+fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
+    let Some(compose) = old_compose() else { return };
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
-    let socket = plugins.join("coffer.sock").display().to_string();
-    engine.inside(&format!(
-        "mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock"
-    ));
     let (folder, (file, lines)) = (node.scratch().path("shop"), documented());
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("compose.yml"), file).unwrap();
-    // Compose is a program of its own there.
-    let compose_program = compose.join("usr/bin/docker-compose").display().to_string();
-    let own = format!(
-        "docker() {{ if [ \"$1\" = compose ]; then shift; /usr/bin/python3 {compose_program} \"$@\"; \
-         else command docker \"$@\"; fi; }}\n"
-    );
-    let shell = |lines: &str| {
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", &format!("{own}{lines}")]).current_dir(&folder);
-        let (docker, coffer) = (engine.client(), binaries::coffer());
-        let programs = [docker.get_program().as_ref(), coffer.as_path()];
-        let programs = programs.map(|one| one.parent().unwrap().display().to_string());
-        shell
-            .env("PATH", format!("{}:/usr/bin:/bin", programs.join(":")))
-            .env("PYTHONPATH", compose.join("usr/lib/python3/dist-packages"))
-            .env("DOCKER_HOST", format!("unix://{}", engine.socket().display()))
-            .env("DOCKER_CONFIG", &folder)
-            .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
-        Run::of(&mut shell, b"")
-    };
+    let shell = |lines: &str| typed(&node, &compose, &engine.socket(), lines);
     let run = shell(&lines);
     assert!(run.code == Some(0) && run.stdout.ends_with("one"), "{run:?}");
     // Compose itself asks for volumes each time, and the daemon is away for a while.
@@ -120,4 +139,56 @@ fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
     assert_eq!(down.code, Some(0), "{down:?}");
     wait_until("no mount is left", || !node.run_dir().join("volumes").exists());
     daemon.end();
+}
+
+/// A service that stays, and one that asks it by its name and ends.
+const PROJECT: &str = r#"
+services:
+  web:
+    image: box:1
+    command: sh -c 'echo read $$(cat /run/secrets/db-password); exec httpd -f -h /run/secrets'
+    volumes: ["secrets:/run/secrets"]
+  job:
+    image: box:1
+    profiles: [once]
+    command: sh -c '{ echo GET /db-password HTTP/1.0; echo; } | nc web 80; echo; exit 3'
+volumes:
+  secrets: { driver: coffer, name: shop }
+"#;
+
+#[test]
+fn both_kinds_of_compose_work_through_coffers_socket() {
+    let Some(old) = old_compose() else { return };
+    let Some(engine) = Engine::with_networks() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    let daemon = node.start_cluster();
+    node.secret("db-password", b"one");
+    node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).said();
+    fs::create_dir(node.scratch().path("shop")).unwrap();
+    node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
+    round(&node, &old);
+    match conda("compose-2", "docker-compose=2.40.1") {
+        Some(new) => round(&node, new.join("bin/docker-compose").to_str().unwrap()),
+        None => skipped("Compose v2 needs micromamba and conda-forge; 1.29 was tested"),
+    }
+    daemon.end();
+}
+
+fn round(node: &Node, compose: &str) {
+    let run = |lines: &str| typed(node, compose, &node.socket(), lines);
+    let said = |lines: &str| {
+        let run = run(lines);
+        assert_eq!(run.code, Some(0), "{compose}: {lines}: {run:?}");
+        run.stdout
+    };
+    said("docker compose up -d");
+    let listed = said("docker compose ps");
+    assert!(listed.lines().any(|line| line.contains("web") && line.contains("Up")), "{listed}");
+    wait_until("its output is there", || said("docker compose logs web").contains("read one"));
+    assert_eq!(said("docker compose exec -T web cat /run/secrets/db-password"), "one");
+    // In the foreground it follows the container to its end.
+    let job = run("docker compose --profile once up --exit-code-from job job");
+    assert!(job.code == Some(3) && job.stdout.contains(" one\n"), "{compose}: {job:?}");
+    said("docker compose --profile once down -v -t 0");
+    assert_eq!(said("docker ps -aq; docker network ls -q -f type=custom"), "");
 }
