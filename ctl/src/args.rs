@@ -10,6 +10,7 @@ mod container_values;
 mod duration;
 mod external;
 mod import;
+mod join;
 mod login;
 mod moment;
 mod policy;
@@ -59,6 +60,7 @@ pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};
 pub(crate) use backup::BackupCommand;
 pub(crate) use backup::BackupKeyArgs;
 pub(crate) use backup::SaveBackupArgs;
+pub(crate) use backup::SwarmSettingsArgs;
 pub(crate) use backup::UpdateSwarmArgs;
 use backup::parse_time;
 pub(crate) use ca::CaArgs;
@@ -73,6 +75,7 @@ pub(crate) use import::ImportArgs;
 pub(crate) use import::ImportCommand;
 pub(crate) use import::ImportDockerArgs;
 pub(crate) use import::ImportVaultArgs;
+pub(crate) use join::JoinArgs;
 pub(crate) use login::CanIArgs;
 pub(crate) use login::ContextCommand;
 pub(crate) use login::LoginArgs;
@@ -246,7 +249,7 @@ pub(crate) enum SwarmCommand {
         #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
         advertise_addr: String,
         /// Recover the cluster from this manager alone: the others are lost for good and will be refused
-        #[arg(long)]
+        #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
         force_new_cluster: bool,
         /// Do not ask
         #[arg(short, long)]
@@ -254,6 +257,8 @@ pub(crate) enum SwarmCommand {
         /// Lock managers: each needs the unlock key after a restart
         #[arg(long)]
         autolock: bool,
+        #[command(flatten)]
+        settings: SwarmSettingsArgs,
         /// Who signs certificates: protocol=cfssl,url=URL,cacert=FILE. May be given more than once
         #[arg(long, value_name = "SPEC", value_parser = parse_external)]
         #[arg(conflicts_with = "force_new_cluster")]
@@ -308,23 +313,6 @@ pub(crate) enum SwarmCommand {
         #[arg(short, long)]
         detach: bool,
     },
-}
-
-/// How this node joins.
-#[derive(Debug, Args)]
-pub(crate) struct JoinArgs {
-    /// Token for entry into the swarm; '-' reads it from standard input
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub(crate) token: String,
-    /// Address that other nodes reach this one at (IP or IP:PORT)
-    #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
-    pub(crate) advertise_addr: String,
-    /// Whether tasks are placed on this node: active, pause, drain
-    #[arg(long, value_name = "STATE", default_value = "active")]
-    pub(crate) availability: String,
-    /// A manager's address
-    #[arg(value_name = "HOST:PORT")]
-    pub(crate) remote: String,
 }
 
 /// How a node changes.
@@ -569,6 +557,7 @@ pub(crate) fn command() -> clap::Command {
     let command = command.mut_subcommand("service", refused::name_what_is_not_done);
     let command = command.mut_subcommand("service", service::hide_defaults_of_updates);
     let command = command.mut_subcommand("run", refused::name_what_run_does_not);
+    let command = command.mut_subcommand("swarm", refused::name_what_swarms_do_not);
     command.mut_subcommand("stack", refused::name_what_stacks_do_not)
 }
 

@@ -47,6 +47,8 @@ use tonic::transport::Endpoint;
 use tonic::transport::Uri;
 use zeroize::Zeroizing;
 
+use crate::args::SwarmSettingsArgs;
+use crate::args::UpdateSwarmArgs;
 use crate::context::Context;
 use crate::host::Host;
 use crate::host::Place;
@@ -235,8 +237,11 @@ impl Client {
         &self,
         advertise_addr: String,
         autolock: bool,
+        settings: &SwarmSettingsArgs,
     ) -> Result<Initialized, CallError> {
-        let request = v1::InitRequest { advertise_addr, autolock, ..v1::InitRequest::default() };
+        let settings = Some(swarm_settings(settings));
+        let request =
+            v1::InitRequest { advertise_addr, autolock, settings, ..v1::InitRequest::default() };
         initialized(self.ask(self.swarm().init(request)).await?, autolock)
     }
 
@@ -270,13 +275,15 @@ impl Client {
         Ok(Answers::new(&self.host, stream, true, |answer| convert::key_status(answer.status)))
     }
 
-    /// Sets autolock; gives the unlock key if it was not set before. A dry run says whether that would be refused.
-    pub(crate) async fn set_autolock(
+    /// Changes settings and autolock; gives the unlock key if this turned autolock on. A dry run says whether that would be
+    /// refused.
+    pub(crate) async fn update_swarm(
         &self,
-        autolock: bool,
+        args: &UpdateSwarmArgs,
         dry_run: bool,
     ) -> Result<Option<Zeroizing<String>>, CallError> {
-        let request = v1::UpdateSwarmRequest { autolock: Some(autolock), dry_run };
+        let settings = Some(swarm_settings(&args.settings));
+        let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
         let key = self.ask(self.swarm().update(request)).await?.unlock_key;
         Ok((!key.is_empty()).then(|| Zeroizing::new(key)))
     }
@@ -391,6 +398,14 @@ fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
         None => cause.to_string(),
     };
     CallError::Broken { host: host.clone(), reason }
+}
+
+fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
+    v1::SwarmSettings {
+        task_history_limit: args.task_history_limit,
+        cert_expiry_secs: args.cert_expiry,
+        ..v1::SwarmSettings::default()
+    }
 }
 
 /// The answer to `init`; with an unlock key, if there is to be one.

@@ -24,6 +24,7 @@ use vault_core::cluster::Cluster;
 use vault_core::id::NodeId;
 use vault_core::node::{Availability, Role};
 use vault_core::seal::Kind;
+use vault_core::settings::SettingsChange;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
 use zeroize::Zeroizing;
@@ -445,11 +446,12 @@ impl Daemon {
         &self,
         addresses: Addresses<'_>,
         autolock: bool,
+        settings: SettingsChange,
     ) -> Result<Founded, InitError> {
         let _alone = self.founding.lock().await;
         self.refuse_second()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let founding = Founding { hostname: crate::os::hostname(), addr, autolock };
+        let founding = Founding { hostname: crate::os::hostname(), addr, autolock, settings };
         let manager = Arc::new(
             manager::init_cluster(&self.config.state_dir, founding, self.config.limits.clone())
                 .await?,

@@ -100,6 +100,24 @@ pub(crate) struct SaveBackupArgs {
     pub(crate) file: PathBuf,
 }
 
+/// Settings that a swarm is founded with, or gets later.
+#[derive(Debug, Default, Args)]
+pub(crate) struct SwarmSettingsArgs {
+    /// Validity of node certificates that are issued from now on: 12h or 90d (90d at first). Root only
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) cert_expiry: Option<u64>,
+    /// Tasks that are kept for each replica, the present one included: 0 to 100 (5 at first)
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub(crate) task_history_limit: Option<i64>,
+}
+
+impl SwarmSettingsArgs {
+    /// Whether none is named.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.cert_expiry.is_none() && self.task_history_limit.is_none()
+    }
+}
+
 /// What holds for the whole swarm from now on; what is not named stays.
 #[derive(Debug, Args)]
 pub(crate) struct UpdateSwarmArgs {
@@ -107,6 +125,8 @@ pub(crate) struct UpdateSwarmArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) autolock: Option<bool>,
+    #[command(flatten)]
+    pub(crate) settings: SwarmSettingsArgs,
     /// Interval of scheduled backups (30m, 6h, 1d); 0 for none. Root only
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) backup_every: Option<u64>,

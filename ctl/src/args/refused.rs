@@ -62,6 +62,29 @@ pub(super) fn name_what_stacks_do_not(stack: Command) -> Command {
     stack.mut_subcommand("deploy", |command| with_refusals(command, OF_STACKS))
 }
 
+/// The same for `docker swarm`.
+pub(super) fn name_what_swarms_do_not(swarm: Command) -> Command {
+    const TUNED: Refusals = &[(
+        &["dispatcher-heartbeat", "max-snapshots", "snapshot-interval"],
+        "managers set this by themselves; leave it out",
+    )];
+    const NO_OVERLAY: &str = "this swarm has no overlay networks; leave it out";
+    const OF_NODES: Refusals = &[
+        (&["data-path-addr"], NO_OVERLAY),
+        (&["listen-addr"], "start cofferd with --listen-addr"),
+    ];
+    const OF_INIT: Refusals = &[
+        (&["data-path-port", "default-addr-pool", "default-addr-pool-mask-length"], NO_OVERLAY),
+        (&["availability"], "the first node is active; change that with coffer node update"),
+    ];
+    swarm
+        .mut_subcommand("init", |init| {
+            [TUNED, OF_NODES, OF_INIT].into_iter().fold(init, with_refusals)
+        })
+        .mut_subcommand("join", |join| with_refusals(join, OF_NODES))
+        .mut_subcommand("update", |update| with_refusals(update, TUNED))
+}
+
 /// The same for `coffer run`.
 pub(super) fn name_what_run_does_not(run: Command) -> Command {
     with_refusals(run, &[(&["ticket-file"], NO_TICKETS)])

@@ -129,6 +129,12 @@ fn document(status: &StatusResponse) -> String {
             })
         })
         .collect();
+    let settings = status.settings.as_ref().map(|settings| {
+        json!({
+            "CertExpirySecs": settings.cert_expiry_secs,
+            "TaskHistoryLimit": settings.task_history_limit,
+        })
+    });
     let whole = json!({
         "Healthy": healthy, "ClusterID": status.cluster_id, "NodeID": status.node_id,
         "Version": status.version, "Term": status.term, "LeaderID": status.leader_id,
@@ -140,6 +146,7 @@ fn document(status: &StatusResponse) -> String {
         "RootEnd": status.root_end, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
         "Locked": status.locked, "Autolock": status.autolock, "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
         "SessionThrough": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
+        "Settings": settings,
     });
     format!("{whole}\n")
 }
@@ -172,6 +179,11 @@ fn screen(status: &StatusResponse, now: u64) -> String {
     ];
     let backups = status.backups.clone().unwrap_or_default();
     parts.insert(2, format!("Backups   {}\n", backups_text(&backups, now)));
+    if let Some(settings) = &status.settings {
+        let (expiry, history) = (span(settings.cert_expiry_secs()), settings.task_history_limit());
+        let line = format!("Settings  certificate expiry {expiry}, task history limit {history}\n");
+        parts.insert(2, line);
+    }
     if status.autolock {
         parts.insert(2, "Autolock  on: a restarted manager needs the unlock key\n".to_owned());
     }

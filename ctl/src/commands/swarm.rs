@@ -5,6 +5,7 @@ use std::io::Read;
 
 use crate::args::ExternalCa;
 use crate::args::JoinArgs;
+use crate::args::SwarmSettingsArgs;
 use crate::args::UpdateSwarmArgs;
 use crate::client::Client;
 use crate::client::StatusResponse;
@@ -56,11 +57,12 @@ pub(crate) async fn init(
     host: &Host,
     advertise_addr: String,
     autolock: bool,
+    settings: &SwarmSettingsArgs,
     external: Vec<ExternalCa>,
 ) -> Result<(), Failure> {
     let brought = root::external_root(&external)?;
     let client = Client::connect(host).await?;
-    let mut made = client.init(advertise_addr, autolock).await?;
+    let mut made = client.init(advertise_addr, autolock, settings).await?;
     if let Some(wanted) = brought {
         // It is founded under a root of its own: the external CA is asked by a node of the swarm.
         if let Err(error) = root::change_to(&client, wanted).await {
@@ -211,7 +213,8 @@ pub(crate) async fn join_token(
 /// Changes what holds for the whole cluster: all that is asked for, or nothing if some of it is refused.
 pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
-    if args.autolock.is_none() && !args.is_about_backups() && !is_external {
+    let is_update = args.autolock.is_some() || !args.settings.is_empty();
+    if !is_update && !args.is_about_backups() && !is_external {
         return Err(SwarmError::NoChange.into());
     }
     let client = Client::connect(host).await?;
@@ -219,10 +222,8 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
     if is_external && args.is_about_backups() {
         client.schedule_backups(&args, true).await?;
     }
-    if let Some(autolock) = args.autolock
-        && (is_external || args.is_about_backups())
-    {
-        client.set_autolock(autolock, true).await?;
+    if is_update && (is_external || args.is_about_backups()) {
+        client.update_swarm(&args, true).await?;
     }
     if is_external {
         root::sign_by(&client, &args.external_ca).await?;
@@ -230,9 +231,11 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
     if args.is_about_backups() {
         client.schedule_backups(&args, false).await?;
     }
-    let Some(autolock) = args.autolock else { return Ok(out::line("Swarm updated.")?) };
-    let key = client.set_autolock(autolock, false).await?;
+    let key = if is_update { client.update_swarm(&args, false).await? } else { None };
     out::line("Swarm updated.")?;
+    if args.autolock.is_none() {
+        return Ok(());
+    }
     lock::follow(&client, key).await
 }
 

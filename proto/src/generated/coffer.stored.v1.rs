@@ -62,7 +62,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -164,6 +164,8 @@ pub mod command {
         SetAuditKey(super::Sealed),
         #[prost(message, tag = "106")]
         PublishAudit(super::AuditManager),
+        #[prost(message, tag = "120")]
+        Configure(super::ChangeSettings),
     }
 }
 /// Who asked: absent for the daemon's own commands.
@@ -551,6 +553,33 @@ pub struct Cluster {
     pub api_root: ::core::option::Option<ApiRoot>,
     #[prost(message, optional, tag = "50")]
     pub audit: ::core::option::Option<AuditHeads>,
+    /// Absent while nothing was set.
+    #[prost(message, optional, tag = "60")]
+    pub settings: ::core::option::Option<Settings>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Settings {
+    #[prost(uint32, optional, tag = "1")]
+    pub task_history: ::core::option::Option<u32>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, tag = "3")]
+    pub force_rotate: u64,
+}
+/// What is absent stays.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeSettings {
+    #[prost(uint32, optional, tag = "1")]
+    pub task_history: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "2")]
+    pub cert_expiry_secs: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub labels: ::core::option::Option<Labels>,
+    #[prost(uint64, optional, tag = "4")]
+    pub force_rotate: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditHeads {

@@ -4130,7 +4130,7 @@ pub mod policy_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
     /// "IP" or "IP:PORT"; empty for what the daemon was started with.
     #[prost(string, tag = "1")]
@@ -4149,11 +4149,30 @@ pub struct InitRequest {
     /// `force_new_cluster`, which a daemon that does not know this field would act on.
     #[prost(bool, tag = "50")]
     pub only_ask: bool,
+    #[prost(message, optional, tag = "4")]
+    pub settings: ::core::option::Option<SwarmSettings>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// In a request, what is absent stays as it is. An answer has all of them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SwarmSettings {
+    /// Tasks that are kept for each slot of a service.
+    #[prost(int64, optional, tag = "1")]
+    pub task_history_limit: ::core::option::Option<i64>,
+    /// How long node certificates live that are issued from now on.
+    #[prost(uint64, optional, tag = "2")]
+    pub cert_expiry_secs: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub labels: ::core::option::Option<Labels>,
+    /// What Docker's clients count up to ask for a new root. It is only kept: `Roots.Rotate` rotates.
+    #[prost(uint64, optional, tag = "4")]
+    pub force_rotate: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateSwarmRequest {
     #[prost(bool, optional, tag = "1")]
     pub autolock: ::core::option::Option<bool>,
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<SwarmSettings>,
     /// Changes nothing: says whether the call would be refused.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
@@ -4246,7 +4265,7 @@ pub struct ManagerAsked {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InspectSwarmRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InspectSwarmResponse {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -4267,6 +4286,8 @@ pub struct InspectSwarmResponse {
     /// Counts changes of the cluster itself: its root, its tokens, its lock.
     #[prost(uint64, tag = "8")]
     pub version_index: u64,
+    #[prost(message, optional, tag = "9")]
+    pub settings: ::core::option::Option<SwarmSettings>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
@@ -4375,6 +4396,8 @@ pub struct StatusResponse {
     /// The loops that keep the cluster as it should be, as they do on this manager.
     #[prost(message, repeated, tag = "27")]
     pub controllers: ::prost::alloc::vec::Vec<ControllerState>,
+    #[prost(message, optional, tag = "28")]
+    pub settings: ::core::option::Option<SwarmSettings>,
     /// Of a worker, which knows little more.
     #[prost(message, optional, tag = "40")]
     pub worker: ::core::option::Option<WorkerState>,

@@ -118,7 +118,7 @@ fn limits(scratch: &Scratch) -> Limits {
 /// A cluster with secrets, as it lies on the disk.
 pub(crate) async fn cluster(scratch: &Scratch) -> Image {
     let founding =
-        Founding { hostname: "here".into(), addr: "127.0.0.1:1".into(), autolock: false };
+        Founding { hostname: "here".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
     let manager = init_cluster(scratch.folder(), founding, limits(scratch)).await.unwrap();
     let draft = |at| NewSecret {
         name: SecretName::parse(&format!("s{at}")).unwrap(),

@@ -176,6 +176,9 @@ const COMMANDS: &[(&str, &str)] = &[
     ("swarm unlock-key -q", ""),
     ("swarm unlock-key --rotate", ""),
     ("swarm update --autolock=false", ""),
+    ("swarm update --cert-expiry 30m", ""),
+    ("swarm update --cert-expiry 48h --task-history-limit 3", ""),
+    ("info --format {{json~.Swarm.Cluster.Spec}}", ""),
     ("node update --label-add a=b HOST", ""),
     ("node inspect --format {{json~.Spec}} self", ""),
     ("node update --label-rm nothere HOST", ""),
@@ -365,6 +368,61 @@ fn bollard_does_a_whole_round() {
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.end();
     drop(engine);
+}
+
+/// Docker's client at a node that has no engine.
+fn client_of(node: &Node, line: &str) -> Run {
+    let mut docker = docker().expect("it was found before");
+    docker.env("DOCKER_CONFIG", node.scratch().path("client"));
+    docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
+    Run::of(docker.args(line.split(' ')), b"")
+}
+
+#[test]
+fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() {
+    if docker().is_none() {
+        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+    }
+    let Some(node) = Node::for_test().map(Node::with_address) else { return };
+    let daemon = node.start();
+    let run = |line: &str| client_of(&node, line);
+    let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>());
+    for flag in ["--max-snapshots 2", "--default-addr-pool 2.0.0.0/16", "--task-history-limit -1"] {
+        let (line, name) = (format!("swarm init {flag}"), flag.split(' ').next().unwrap());
+        for refused in [run(&line), coffer(&line)] {
+            assert!(refused.code != Some(0) && refused.stderr.contains(name), "{refused:?}");
+        }
+    }
+    run("swarm init --cert-expiry 1h --task-history-limit 0 --dispatcher-heartbeat 5s").said();
+    let settings = |expected: &str| {
+        let screen = coffer("status").said();
+        assert!(screen.contains(expected) && screen.contains("Healthy"), "{screen}");
+        screen
+    };
+    let screen = settings("certificate expiry 60 minutes, task history limit 0");
+    assert!(
+        screen.contains("certificate ends in 0 days"),
+        "the first certificate has it, too: {screen}"
+    );
+    let refused = run("swarm update --task-history-limit 9 --dispatcher-heartbeat 9s");
+    assert!(refused.stderr.contains("--dispatcher-heartbeat"), "{refused:?}");
+    let first = run("swarm ca").said();
+    run("swarm update --cert-expiry 2160h").said();
+    settings("certificate expiry 90 days, task history limit 0");
+    coffer("swarm update --task-history-limit 7").said();
+    settings("certificate expiry 90 days, task history limit 7");
+    assert_eq!(run("swarm ca").said(), first);
+    run("swarm ca --rotate --detach").said();
+    // The first one may end between the client's look and its change, as in Swarm.
+    let mut second = run("swarm ca --rotate");
+    if second.stderr.contains("update out of sequence") {
+        second = run("swarm ca --rotate");
+    }
+    let (progress, root) = (second.said(), run("swarm ca").said());
+    assert!(root != first && progress.ends_with(&root), "{progress}");
+    let counted = run("info --format {{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}");
+    assert_eq!(counted.stdout, "2\n");
+    daemon.end();
 }
 
 /// The first lines for a shell that the documentation has after these words.

@@ -91,7 +91,7 @@ async fn open(node: usize) -> Result<Manager, String> {
         return Manager::start(files, limits()?).await.map_err(|error| chain(&error));
     }
     let manager = if node == 0 && lock(&stage().token).is_none() {
-        let founding = Founding { hostname: host(node), addr: addr(node), autolock: false };
+        let founding = Founding { hostname: host(node), addr: addr(node), ..Founding::default() };
         let found = init_cluster_in(folder(node), founding, limits()?).await;
         found.map_err(|error| chain(&error))?
     } else {

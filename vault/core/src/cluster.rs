@@ -9,6 +9,7 @@ use crate::feature::Level;
 use crate::id::{ClusterId, ObjectId};
 use crate::root::{Change, LINKS_MAX, Roots};
 use crate::seal::{Kind, SealContext, Sealed, SealedAt};
+use crate::settings::{Settings, SettingsChange};
 use crate::versioned::Meta;
 
 /// What all managers agree on before anything else.
@@ -37,6 +38,7 @@ pub struct Cluster {
     /// There is one from the first invitation on.
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
+    pub settings: Settings,
 }
 
 /// What managers prove themselves to people with. It signs nothing else, and the nodes' root signs nothing for people.
@@ -62,6 +64,18 @@ pub struct Signer<'a> {
 }
 
 impl Cluster {
+    /// Takes over what a change names.
+    pub fn configure(&mut self, change: SettingsChange) {
+        let SettingsChange { task_history, cert_expiry_secs, labels, force_rotate } = change;
+        self.roots.lifetime_secs = cert_expiry_secs.or(self.roots.lifetime_secs);
+        let settings = &mut self.settings;
+        settings.task_history = task_history.or(settings.task_history);
+        settings.force_rotate = force_rotate.unwrap_or(settings.force_rotate);
+        if let Some(labels) = labels {
+            settings.labels = labels;
+        }
+    }
+
     /// One of the cluster's own sealed values.
     pub fn sealed(&self, kind: Kind) -> Option<&Sealed> {
         match kind {

@@ -24,6 +24,7 @@ use crate::root::{self, RootRefusal};
 pub use crate::seal::SealedAt;
 use crate::seal::{Epoch, KeyDigest, Sealed};
 use crate::service::ServiceSpec;
+use crate::settings::SettingsChange;
 use crate::table::LookupError;
 use crate::task::{Held, TaskState, TaskStatus};
 use crate::time::Timestamp;
@@ -147,6 +148,8 @@ pub enum Action {
     SetAutolock(Option<Sealed>),
     /// The unlock key is another one from now on. Refused while autolock is off.
     RotateUnlockKey(Sealed),
+    /// Changes settings of the cluster.
+    Configure(SettingsChange),
     /// The heads of a manager's audit, or the key that signs them.
     Audit(audit::Step),
     /// A step of scheduled backups.
@@ -204,6 +207,7 @@ impl Action {
             | Self::RotateToken(..)
             | Self::SetAutolock(_)
             | Self::RotateUnlockKey(_)
+            | Self::Configure(_)
             | Self::Audit(_)
             | Self::Backup(_)
             | Self::Access(_)

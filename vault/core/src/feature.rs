@@ -17,7 +17,7 @@ impl Level {
     /// What every version of the program knows; also of entries that name no level.
     pub const FIRST: Self = Self(1);
     /// The highest level that this version knows.
-    const KNOWN: Self = Self(12);
+    const KNOWN: Self = Self(13);
 
     /// The highest level that this program knows.
     pub fn known() -> Self {
@@ -52,6 +52,9 @@ pub const TICKETS: Level = Level(7);
 pub const IMAGES: Level = Level(7);
 /// Since when nodes say that their Docker Engine does not answer.
 pub const SILENT_ENGINES: Level = Level(8);
+
+/// Since when the cluster has settings, and its version stays through the phases of a rotation of the root.
+pub const SETTINGS: Level = Level(13);
 
 /// Since when what is root's is judged where a command is applied, and nodes' host names are confirmed.
 pub const RIGHTS: Level = Level(8);

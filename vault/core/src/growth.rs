@@ -111,6 +111,7 @@ impl State {
             | Action::RevokeToken(_)
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
+            | Action::Configure(_)
             | Action::Root(_)
             | Action::Access(_)
             | Action::SetApiRoot(..)

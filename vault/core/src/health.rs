@@ -35,7 +35,7 @@ pub struct ManagerFacts {
     /// On the leader: since when it has not answered.
     pub silent_ms: Option<u64>,
     pub certificate_end_secs: u64,
-    /// How long certificates live that are issued now.
+    /// How long its certificate lives, or those that are issued now, if that is less.
     pub certificate_lifetime_secs: u64,
     /// Its clock against that of the one that is asked; none while it is not known.
     pub clock: Option<Difference>,

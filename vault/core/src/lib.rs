@@ -55,6 +55,7 @@ pub mod roster;
 pub mod schedule;
 pub mod seal;
 pub mod service;
+pub mod settings;
 pub mod stamp;
 pub mod state;
 pub mod table;

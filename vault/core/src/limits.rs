@@ -132,8 +132,10 @@ pub const TEMPLATE_WORK_MAX: usize = 64 << 20;
 pub const REQUESTS_KEPT: usize = 4_096;
 /// Objects that all of them together name: those of the fifty largest batches, some 15 MB.
 pub const REQUEST_OBJECTS_KEPT: usize = 500_000;
-/// Ended tasks that are kept for each slot of a service, to be looked at. Swarm's default.
+/// Tasks that are kept for each slot of a service, to be looked at, if the cluster names no number. Swarm's default.
 pub const TASK_HISTORY: usize = 5;
+/// The most that it can name: each stays in every manager's memory, and the scheduler looks at all of them.
+pub const TASK_HISTORY_MAX: u32 = 100;
 /// Versions of a secret or config that are kept, if the user names no number.
 pub const VERSIONS_KEPT_DEFAULT: u32 = 5;
 /// Versions that can be asked to be kept. A rotation every hour is then kept for four days.

@@ -2,6 +2,7 @@
 //!
 //! Each slot of a service is looked at by itself: what runs there, where, and by which specification.
 
+mod history;
 mod place;
 mod rejected;
 mod restart;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use crate::command::{NewTask, TaskChange};
 use crate::feature;
 use crate::id::{NodeId, TaskId};
-use crate::limits::{TASK_CHANGES_MAX, TASK_HISTORY};
+use crate::limits::TASK_CHANGES_MAX;
 use crate::node::{Availability, Node, NodeStatus};
 use crate::service::{Follow, Order, Service};
 use crate::state::State;
@@ -178,7 +179,7 @@ impl<'a> Planner<'a> {
         rollout: &mut Rollout<'_>,
         own: &mut Load,
     ) {
-        self.trim(&slot.tasks);
+        self.trim(service, &slot.tasks);
         let (staying, is_ending) = self.sort_out(service, slot);
         let Some((newest, older)) = staying.split_last() else {
             // The next task comes once nothing is ending any more.
@@ -233,10 +234,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Forgets what ended long ago.
-    fn trim(&mut self, tasks: &[&Arc<Task>]) {
+    fn trim(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
+        let (kept, fewer_at) = history::kept(self.state, service, tasks, self.now);
+        fewer_at.into_iter().for_each(|at| self.wake(at));
         let older = tasks.split_last().map_or(&[][..], |(_, older)| older);
         let ended: Vec<_> = older.iter().filter(|task| task.status.state.has_ended()).collect();
-        let surplus = ended.len().saturating_sub(TASK_HISTORY.saturating_sub(1));
+        let surplus = ended.len().saturating_sub(kept.saturating_sub(1));
         for task in ended.into_iter().take(surplus) {
             self.push(TaskChange::Forget(task.id));
         }

@@ -24,6 +24,7 @@ use crate::planted::{self, Bug};
 use crate::request::Requests;
 use crate::seal::{Epoch, KeyDigest};
 use crate::service::Service;
+use crate::settings::SettingsChange;
 use crate::table::Table;
 use crate::task::{Task, TaskState, TaskStatus};
 use crate::time::Timestamp;
@@ -259,6 +260,7 @@ impl State {
             Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
             Action::Audit(step) => self.audit_step(step),
             Action::Backup(step) => self.backup(stamp, step),
+            Action::Configure(change) => self.configure(stamp, change),
             Action::Root(step) => self.root_step(stamp, step),
             Action::Access(step) => self.change_access(&step),
             Action::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
@@ -290,6 +292,16 @@ impl State {
         self.nodes.insert(Node { meta: stamp.meta(), ..node });
         self.workload_index = stamp.index;
         Ok(Outcome::Created(vec![id]))
+    }
+
+    fn configure(&mut self, stamp: &mut Stamp, change: SettingsChange) -> Result<Outcome, Refusal> {
+        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
+        cluster.configure(change);
+        (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
+        stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+        // The scheduler may have tasks to forget.
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
     }
 
     fn want_epoch_after(&mut self, epoch: Epoch) -> Outcome {

@@ -9,13 +9,13 @@ use crate::answer::{Answer, done, ok};
 use crate::calls::{self, ask, ask_to_its_end};
 use crate::query::Query;
 use crate::refused::Refused;
+use crate::root_change::RootChange;
+use crate::swarm_settings::{self, refuse};
 use crate::time;
 use crate::{nodes, root_certificate};
 use service_spec::given::Given;
 
 const PORT: &str = "2377";
-/// Certificates of nodes live as long, in nanoseconds.
-const CERTIFICATE_NS: u64 = 7_776_000_000_000_000;
 const STILL_JOINING: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";
 const ALREADY: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 
@@ -47,13 +47,22 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
         "Spec",
         "AutoLockManagers",
         "Availability",
+        "DefaultAddrPool",
         "SubnetSize",
+        "DataPathAddr",
+        "DataPathPort",
     ])?;
+    swarm_settings::refuse_overlay(given)?;
     if nodes::availability_from(&given.text("Availability")?)? != v1::Availability::Active {
-        return Err(Refused::unsupported("another availability of the first node than active"));
+        let instead = "the first node is active; change that with 'docker node update'";
+        return Err(refuse(Some("--availability"), "Availability", instead));
     }
     let spec = given.object("Spec")?;
-    spec.only(&["EncryptionConfig"])?;
+    let settings = swarm_settings::parse(spec)?;
+    if spec.object("CAConfig")?.only(&["NodeCertExpiry", "ForceRotate"]).is_err() {
+        let instead = "a new swarm makes its own root; change that with 'docker swarm ca --rotate'";
+        return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", instead));
+    }
     let encryption = spec.object("EncryptionConfig")?;
     let request = v1::InitRequest {
         advertise_addr: given.text("AdvertiseAddr")?,
@@ -61,6 +70,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
         autolock: given.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
         listen_addr: given.text("ListenAddr")?,
         only_ask: false,
+        settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
     let founded = ask_to_its_end(async move { swarm.init(request).await }).await?;
@@ -70,6 +80,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
 pub(crate) async fn join(backend: &Backend, body: &Value) -> Answer {
     refuse_second(backend).await?;
     let given = Given::of(body)?;
+    swarm_settings::refuse_overlay(given)?;
     given.only(&["ListenAddr", "AdvertiseAddr", "RemoteAddrs", "JoinToken", "Availability"])?;
     let remotes = given.texts("RemoteAddrs")?;
     let mut last = Refused::bad("at least 1 RemoteAddr is required to join");
@@ -128,16 +139,23 @@ pub(crate) async fn unlock(backend: &Backend, body: &Value) -> Answer {
     done(StatusCode::OK)
 }
 
+async fn own(backend: &Backend) -> Result<v1::InspectSwarmResponse, Refused> {
+    ask(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
+}
+
+async fn is_locking(backend: &Backend) -> bool {
+    status(backend).await.is_some_and(|status| status.autolock)
+}
+
 /// The cluster, without its tokens.
 pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
-    let swarm = ask(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await?;
+    let swarm = own(backend).await?;
     let root = root_certificate::of(backend).await?;
-    let autolock = status(backend).await.is_some_and(|status| status.autolock);
+    let mut spec = swarm_settings::shown(&swarm.settings.unwrap_or_default());
+    spec["EncryptionConfig"] = json!({ "AutoLockManagers": is_locking(backend).await });
     let external = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
-    let mut authority =
-        json!({ "NodeCertExpiry": CERTIFICATE_NS, "ForceRotate": root.last_rotation });
     if !root.external.is_empty() {
-        authority["ExternalCAs"] = root.external.iter().map(external).collect();
+        spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(external).collect();
     }
     let created = time::shown(swarm.created_at);
     Ok(json!({
@@ -145,27 +163,12 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
         "Version": { "Index": swarm.version_index },
         "CreatedAt": created,
         "UpdatedAt": created,
-        "Spec": {
-            "Name": "default",
-            "Labels": {},
-            "Orchestration": { "TaskHistoryRetentionLimit": 5 },
-            "Raft": {
-                "SnapshotInterval": 10_000,
-                "KeepOldSnapshots": 0,
-                "LogEntriesForSlowFollowers": 500,
-                "ElectionTick": 10,
-                "HeartbeatTick": 1,
-            },
-            "Dispatcher": { "HeartbeatPeriod": 5_000_000_000_u64 },
-            "CAConfig": authority,
-            "TaskDefaults": {},
-            "EncryptionConfig": { "AutoLockManagers": autolock },
-        },
+        "Spec": spec,
         "TLSInfo": root_certificate::shown(&root),
         "RootRotationInProgress": root.rotation.is_some(),
-        "DefaultAddrPool": [],
-        "SubnetSize": 24,
-        "DataPathPort": 4789,
+        "DefaultAddrPool": [swarm_settings::ADDRESS_POOL],
+        "SubnetSize": swarm_settings::SUBNET_SIZE,
+        "DataPathPort": swarm_settings::DATA_PATH_PORT,
     }))
 }
 
@@ -189,30 +192,37 @@ pub(crate) async fn inspect(backend: &Backend) -> Answer {
     ok(&cluster)
 }
 
-/// Clients send back the whole specification that they were shown. What may change here are autolock and the root.
+/// Clients send back the whole specification that they were shown.
 pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Answer {
     let expected = query.version("swarm")?;
-    let cluster = cluster(backend).await?;
-    if cluster["Version"]["Index"] != expected {
+    let swarm = own(backend).await?;
+    if swarm.version_index != expected {
         return Err(Refused::out_of_sequence());
     }
-    let (given, shown) = (Given::of(body)?, Given::of(&cluster["Spec"])?);
-    if !["", "default"].contains(&given.text("Name")?.as_str()) {
-        return Err(Refused::bad("swarm spec must be named \"default\""));
+    let given = Given::of(body)?;
+    let wanted = swarm_settings::parse(given)?;
+    let mut settings = swarm_settings::changed(wanted, &swarm.settings.unwrap_or_default());
+    let now = root_certificate::of(backend).await?;
+    let root = RootChange::of(given.object("CAConfig")?, &settings, &now)?;
+    let force_rotate = settings.force_rotate.take();
+    if matches!(root, Some(RootChange::Rotate(_))) {
+        // The rotation brings it.
+        settings.cert_expiry_secs = None;
     }
-    for part in ["Orchestration", "Raft", "Dispatcher", "TaskDefaults", "Labels"] {
-        if !given.object(part)?.says_no_more_than(shown.object(part)?) {
-            return Err(Refused::unsupported(&format!("a change of {part}")));
-        }
-    }
-    let root = RootChange::of(given.object("CAConfig")?, shown.object("CAConfig")?)?;
-    let changes = changes(given, shown, query)?;
+    let mut changes = changes(given, is_locking(backend).await, query)?;
+    changes.extend((settings != v1::SwarmSettings::default()).then_some(Change::Set(settings)));
     // The first of all that is asked for changes nothing if it is refused. The others must not be refused after it.
     for change in changes.iter().skip(usize::from(root.is_none())) {
         change.ask(backend, true).await?;
     }
     if let Some(root) = root {
         root.ask(backend).await?;
+    }
+    if force_rotate.is_some() {
+        // The rotation has begun, whatever comes of this. Managers of an older version keep no count: their clients count
+        // from 0 each time, and that rotates, too.
+        let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
+        Change::Set(counted).ask(backend, false).await.ok();
     }
     for change in &changes {
         change.ask(backend, false).await?;
@@ -221,24 +231,31 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> An
 }
 
 /// What may change beside the root, in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 enum Change {
     Autolock(bool),
     Token(v1::NodeRole),
     UnlockKey,
+    Set(v1::SwarmSettings),
 }
 
 impl Change {
     /// Has it done, or asks whether it would be refused.
-    async fn ask(self, backend: &Backend, dry_run: bool) -> Result<(), Refused> {
+    async fn ask(&self, backend: &Backend, dry_run: bool) -> Result<(), Refused> {
         let mut swarm = calls::swarm(&backend.calls);
         match self {
             Self::Autolock(is_on) => {
-                let request = v1::UpdateSwarmRequest { autolock: Some(is_on), dry_run };
+                let request =
+                    v1::UpdateSwarmRequest { autolock: Some(*is_on), settings: None, dry_run };
+                ask(swarm.update(request)).await.map(drop)
+            }
+            Self::Set(settings) => {
+                let settings = Some(settings.clone());
+                let request = v1::UpdateSwarmRequest { autolock: None, settings, dry_run };
                 ask(swarm.update(request)).await.map(drop)
             }
             Self::Token(role) => {
-                let request = v1::RotateTokenRequest { role: role.into(), dry_run };
+                let request = v1::RotateTokenRequest { role: (*role).into(), dry_run };
                 ask(swarm.rotate_token(request)).await.map(drop)
             }
             Self::UnlockKey => {
@@ -249,10 +266,9 @@ impl Change {
     }
 }
 
-fn changes(given: Given<'_>, shown: Given<'_>, query: &Query) -> Result<Vec<Change>, Refused> {
+fn changes(given: Given<'_>, is_locking: bool, query: &Query) -> Result<Vec<Change>, Refused> {
     const LOCKS: &str = "AutoLockManagers";
-    let (wanted, now) = (given.object("EncryptionConfig")?, shown.object("EncryptionConfig")?);
-    let is_locking = now.flag(LOCKS)?;
+    let wanted = given.object("EncryptionConfig")?;
     // Some clients send nothing but what is to change. Autolock is turned off by who says so.
     let locks = if wanted.has(LOCKS) { wanted.flag(LOCKS)? } else { is_locking };
     let rotates_key = query.flag("rotateManagerUnlockKey");
@@ -266,50 +282,6 @@ fn changes(given: Given<'_>, shown: Given<'_>, query: &Query) -> Result<Vec<Chan
         (rotates_key, Change::UnlockKey),
     ];
     Ok(all.into_iter().filter_map(|(is_asked, change)| is_asked.then_some(change)).collect())
-}
-
-/// What may change about the root.
-enum RootChange {
-    Rotate(v1::RotateRootRequest),
-    SignBy(v1::SignByRequest),
-}
-
-impl RootChange {
-    /// A rotation is asked for where a client counted one up, or brought a root of its own.
-    fn of(given: Given<'_>, shown: Given<'_>) -> Result<Option<Self>, Refused> {
-        let certificate = given.text("SigningCACert")?;
-        let counted = |spec: Given<'_>| Ok::<_, Refused>(spec.number("ForceRotate")?.unwrap_or(0));
-        let urls = |spec: Given<'_>| -> Result<Vec<String>, Refused> {
-            let listed = spec.objects("ExternalCAs")?;
-            Ok(listed.iter().map(|one| one.text("URL")).collect::<Result<_, _>>()?)
-        };
-        let external = urls(given)?;
-        let is_wanted = !certificate.is_empty() || counted(given)? > counted(shown)?;
-        let lifetime = given.number("NodeCertExpiry")?;
-        let lifetime = lifetime.filter(|lifetime| *lifetime != CERTIFICATE_NS);
-        if !is_wanted {
-            if lifetime.is_some_and(|lifetime| lifetime != 0) {
-                return Err(Refused::unsupported("a new certificate expiry without --rotate"));
-            }
-            let is_other = external != urls(shown)?;
-            return Ok(is_other.then_some(Self::SignBy(v1::SignByRequest { external })));
-        }
-        Ok(Some(Self::Rotate(v1::RotateRootRequest {
-            certificate,
-            key: given.text("SigningCAKey")?.into_bytes(),
-            lifetime_secs: lifetime.map(|nanos| nanos / 1_000_000_000),
-            external,
-            ..v1::RotateRootRequest::default()
-        })))
-    }
-
-    async fn ask(self, backend: &Backend) -> Result<(), Refused> {
-        let mut roots = calls::roots(&backend.calls);
-        match self {
-            Self::Rotate(request) => ask(roots.rotate(request)).await.map(drop),
-            Self::SignBy(request) => ask(roots.sign_by(request)).await.map(drop),
-        }
-    }
 }
 
 #[cfg(test)]
@@ -341,9 +313,9 @@ mod tests {
                 ]),
             ),
         ] {
-            let (given, shown) = (spec(given.clone()), spec(shown.clone()));
+            let given = spec(given.clone());
             let query = Query::parse(query).unwrap();
-            let found = changes(Given::of(&given).unwrap(), Given::of(&shown).unwrap(), &query);
+            let found = changes(Given::of(&given).unwrap(), *shown == on, &query);
             assert_eq!(found.ok(), expected, "{given} {shown}");
         }
     }

@@ -91,7 +91,7 @@ mod tests {
     async fn a_program_that_cannot_follow_does_not_start_and_says_which_version_can() {
         let folder = testing::folder();
         let founding =
-            Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), autolock: false };
+            Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
         let manager = init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap();
         raise(&manager, &[Level::FIRST], "0.1.0").await.unwrap();
         let view = manager.read().await.unwrap();

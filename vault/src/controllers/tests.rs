@@ -50,7 +50,7 @@ async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
         audit: crate::audit::Settings::default(),
     };
     let founding =
-        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), autolock: false };
+        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
     let manager = Arc::new(init_cluster(folder.path(), founding, limits).await.unwrap());
     let running = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
     let status = || manager.controllers().all().remove("failing").unwrap_or_default();

@@ -152,7 +152,7 @@ mod tests {
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits { memory_budget: 1 << 20, space, log, meters: Arc::default(), audit };
         let founding =
-            Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), autolock: false };
+            Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
         let manager = init_cluster(folder.path(), founding, limits).await.unwrap();
         manager
             .act(Action::RaiseLevel(RaiseLevel { level: PIPELINES, version: "1".into() }))

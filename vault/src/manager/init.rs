@@ -22,6 +22,7 @@ use vault_core::labels::Labels;
 use vault_core::node::{Availability, Machine, Node, NodeStatus, Role};
 use vault_core::root::{NodeTrust, Roots};
 use vault_core::seal::{Kind, Plaintext, Sealed, seal};
+use vault_core::settings::{Settings, SettingsChange};
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
 use vault_core::versioned::Meta;
@@ -46,12 +47,14 @@ const FIRST_RAFT_ID: u64 = 1;
 const FIRST_LOCK: u32 = 1;
 
 /// What the founder knows of its node.
+#[derive(Default)]
 pub struct Founding {
     pub hostname: String,
     /// Where others reach this node: "IP:PORT".
     pub addr: String,
     /// Whether it is locked from the first byte on.
     pub autolock: bool,
+    pub settings: SettingsChange,
 }
 
 /// Why no cluster was founded. Nothing of it is left.
@@ -121,7 +124,8 @@ pub async fn init_cluster_in(
         None => DiskKey::filled(entropy::fill)?,
     };
     let keyring = Keyring::first(entropy::fill)?;
-    let root = Root::new(&keyring, membership, unlock_key.as_ref())?;
+    let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
+    root.cluster.configure(founding.settings.clone());
     let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
     let files = Files { folder, disk_key, keyring, membership, credentials };
     files.write()?;
@@ -177,6 +181,7 @@ impl Root {
             roots: Roots::default(),
             api_root: None,
             audit: vault_core::audit::Heads::default(),
+            settings: Settings::default(),
         };
         Ok(Self { cluster, key: document })
     }

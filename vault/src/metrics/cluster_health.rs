@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pki::identity::Claim;
+use pki::pem::pem_to_der;
 use vault_core::clocks::Difference;
 use vault_core::health::{Facts, ManagerFacts, Warning};
 use vault_core::id::NodeId;
@@ -179,11 +181,18 @@ fn managers(manager: &Manager, view: &View, standing: &Standing) -> Vec<Seen> {
                 certificate_lifetime_secs: view
                     .state
                     .cluster()
-                    .map_or(0, |one| certificate_lifetime_secs(one)),
+                    .map_or(0, |one| certificate_lifetime_secs(one).min(own_lifetime_secs(record))),
                 clock: if is_own { Some(Difference::default()) } else { clock },
                 node: NodeId::parse(&member.node_id).ok(),
             },
         }
     });
     seen.collect()
+}
+
+/// How long a node's certificate lives. One from before `--cert-expiry` was raised is not late for being short.
+fn own_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
+    let der = node.and_then(|node| pem_to_der(&node.certificate).ok()?.into_iter().next());
+    let claim = der.and_then(|der| Claim::of(&der).ok());
+    claim.map_or(u64::MAX, |claim| claim.not_after_secs.saturating_sub(claim.made_secs()))
 }

@@ -34,7 +34,7 @@ impl Daemon {
         }
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
-        let founding = Founding { hostname: crate::os::hostname(), addr, autolock: false };
+        let founding = Founding { hostname: crate::os::hostname(), addr, ..Founding::default() };
         let limits = self.config.limits.clone();
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, founding, limits);

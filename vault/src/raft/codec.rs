@@ -11,6 +11,7 @@ mod object;
 mod outcome;
 mod root;
 mod service;
+mod settings;
 mod token;
 
 use std::collections::{BTreeMap, BTreeSet};

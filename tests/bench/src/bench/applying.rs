@@ -141,6 +141,7 @@ fn cluster() -> Action {
         lock_version: 0,
         api_root: None,
         audit: vault_core::audit::Heads::default(),
+settings: vault_core::settings::Settings::default(),
         roots: vault_core::root::Roots::default(),
         backups: vault_core::backups::Backups::default(),
     };

@@ -182,6 +182,7 @@ pub enum Who {
 
 const ALL_SECRETS: Who = Who::Root("it gives away, or puts in place, every secret of the cluster");
 const ROOT_CERTIFICATE: Who = Who::Admin("the root certificate decides which nodes are managers");
+const SETTINGS: Who = Who::Admin("autolock and the other settings hold for the whole swarm");
 const UNLOCK_KEY: Who = Who::Admin("the unlock key opens the managers' disks");
 
 /// All calls: number, path on the wire, and who may make them.
@@ -201,7 +202,7 @@ pub const CALLS: &[(Call, u16, &str, Who)] = &[
     (Call::SwarmLeave, 7, "/coffer.v1.Swarm/Leave", Who::Socket),
     (Call::SwarmRotateToken, 8, "/coffer.v1.Swarm/RotateToken", Who::Right(Write, Node)),
     (Call::SwarmStatus, 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster)),
-    (Call::SwarmUpdate, 16, "/coffer.v1.Swarm/Update", UNLOCK_KEY),
+    (Call::SwarmUpdate, 16, "/coffer.v1.Swarm/Update", SETTINGS),
     (Call::SwarmUnlockKey, 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY),
     (Call::SwarmUnlock, 18, "/coffer.v1.Swarm/Unlock", Who::Socket),
     (Call::SwarmAwaitLock, 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node)),

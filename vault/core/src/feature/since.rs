@@ -2,7 +2,7 @@
 
 use super::{
     CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, PEOPLE, PIPELINES, RETURNS, RIGHTS,
-    SERVICES, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
+    SERVICES, SETTINGS, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
 };
 use crate::access::{self, Login, SubjectName};
 use crate::command::{Action, ManagerPlace, TaskChange};
@@ -24,6 +24,7 @@ pub fn since(action: &Action) -> Level {
         Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
         Action::Reenroll(..) => RETURNS,
         Action::Audit(_) => PIPELINES,
+        Action::Configure(_) => SETTINGS,
         Action::EndFormerKeys(..) => KEYS_END,
         Action::ConfirmNode(..) => RIGHTS,
         Action::Create(_, objects) if objects.iter().any(|object| object.driver.is_some()) => {

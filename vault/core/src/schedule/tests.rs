@@ -7,10 +7,12 @@ use crate::command::{
 use crate::feature::{IMAGES, Level};
 use crate::id::{ObjectId, ServiceId};
 use crate::labels::Labels;
+use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::tests::{grant, granting, image, spec, with};
 use crate::service::{Placement, Port, Protocol, ServiceSpec, TICKET_LABEL};
+use crate::settings::SettingsChange;
 use crate::state::State;
 use crate::task::TaskStatus;
 
@@ -293,18 +295,35 @@ fn an_ended_task_is_replaced_after_the_delay_and_not_before() {
     assert_ne!(bench.live()[0], first);
 }
 
-#[test]
-fn the_history_of_a_slot_is_bounded() {
+/// One slot whose tasks ended so ten times, under a limit; the next one runs from 100 s on.
+fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
     let mut bench = Bench::with_replicas(1);
-    let mut now = 0;
-    for _ in 0..10 {
+    bench.apply(0, Action::Configure(SettingsChange { task_history, ..SettingsChange::default() }));
+    for round in 0..=10 {
+        let now = round * 10 * SECOND;
         bench.settle(now);
         let task = bench.live()[0];
-        bench.report(now, task, TaskState::Complete);
-        now += 10 * SECOND;
+        bench.report(now, task, if round < 10 { end } else { TaskState::Running });
     }
-    bench.settle(now);
+    bench
+}
+
+#[test]
+fn the_history_of_a_slot_is_as_long_as_the_cluster_says() {
+    for (limit, expected) in [(None, TASK_HISTORY), (Some(8), 8), (Some(2), 2), (Some(0), 1)] {
+        let mut bench = with_history(limit, TaskState::Complete);
+        bench.settle(100 * SECOND);
+        assert_eq!(bench.state.tasks().len(), expected, "{limit:?}");
+    }
+}
+
+#[test]
+fn failures_outlast_a_low_limit_until_a_task_has_run_for_a_while() {
+    let mut bench = with_history(Some(1), TaskState::Failed);
+    let stable_at = bench.settle(100 * SECOND).wake_at.unwrap();
     assert_eq!(bench.state.tasks().len(), TASK_HISTORY);
+    bench.settle(stable_at.nanos());
+    assert_eq!(bench.state.tasks().len(), 1);
 }
 
 #[test]

@@ -61,6 +61,7 @@ impl State {
             | Action::Reenroll(..)
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
+            | Action::Configure(_)
             | Action::Root(_)
             | Action::Backup(_)
             // The cluster's own: nobody asks for them.

@@ -212,6 +212,7 @@ impl State {
             Action::SetAutolock(_) | Action::RotateUnlockKey(_) => {
                 Some("change autolock and the unlock key")
             }
+            Action::Configure(_) => Some("change the settings of the swarm"),
             Action::Root(_) => Some("change the cluster's root certificate and who signs by it"),
             Action::Backup(_) => Some("schedule backups, which hold every secret"),
             Action::CreateCluster(_)

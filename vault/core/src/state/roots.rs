@@ -12,7 +12,7 @@ use super::{Stamp, State};
 use crate::cluster::Cluster;
 use crate::command::{ObjectKind, Outcome, Refusal};
 use crate::event::EventAction;
-use crate::feature::{KEYS_END, RIGHTS};
+use crate::feature::{KEYS_END, RIGHTS, SETTINGS};
 use crate::id::NodeId;
 use crate::node::{KeyPin, Node, NodeStatus, Role};
 use crate::root::{
@@ -35,6 +35,8 @@ impl State {
     pub(super) fn root_step(&mut self, stamp: &mut Stamp, step: Step) -> Result<Outcome, Refusal> {
         // Whoever follows or leads it watches for this.
         self.workload_index = stamp.index;
+        // An operator's change must not fail because a rotation goes on by itself.
+        let keeps_version = matches!(step, Step::Enter(..)) && self.level() >= SETTINGS;
         match step {
             Step::Begin(begin) => self.begin_root(stamp, *begin)?,
             Step::Enter(id, phase) => {
@@ -63,8 +65,9 @@ impl State {
             }
         }
         let cluster = self.cluster_mut()?;
-        cluster.meta.version_index = stamp.index;
-        cluster.meta.updated_at = stamp.at;
+        if !keeps_version {
+            (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
+        }
         let id = cluster.id.object();
         stamp.event(ObjectKind::Cluster, EventAction::Update, id, "root");
         Ok(Outcome::Done)

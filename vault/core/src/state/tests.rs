@@ -84,6 +84,7 @@ pub(crate) fn create_cluster() -> Action {
         roots: crate::root::Roots::default(),
         api_root: None,
         audit: crate::audit::Heads::default(),
+        settings: crate::settings::Settings::default(),
     };
     let node = Node {
         id: NodeId::from_entropy(entropy(2)),

@@ -43,7 +43,8 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         serve_nodes: crate::api::serve_nodes,
     };
     let daemon = Daemon::start(config, Delivery::in_memory()).await.unwrap();
-    daemon.init(crate::node::port::Addresses::default(), false).await.map(drop).unwrap();
+    let settings = vault_core::settings::SettingsChange::default();
+    daemon.init(crate::node::port::Addresses::default(), false, settings).await.map(drop).unwrap();
     (folder, daemon)
 }
 

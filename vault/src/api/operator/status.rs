@@ -5,6 +5,7 @@ use proto::v1;
 use vault_core::access::{Kind, Verb};
 use vault_core::backups::Backups;
 use vault_core::clocks::Difference;
+use vault_core::cluster::Cluster;
 use vault_core::health::{Warning, warnings};
 use vault_core::state::State;
 use vault_core::time::Timestamp;
@@ -13,6 +14,7 @@ use crate::agent::worker::Worker;
 use crate::api::admission::Reader;
 use crate::api::convert::HIDDEN;
 use crate::manager::Manager;
+use crate::manager::admission::certificate_lifetime_secs;
 use crate::manager::controller_status::ControllerStatus;
 use crate::manager::own_certificate;
 use crate::metrics::cluster_health::{ClusterHealth, Seen};
@@ -93,6 +95,17 @@ pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
         backups: Some(backups(&facts.backups)),
         controllers,
         autolock: state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some()),
+        settings: state.cluster().map(|cluster| settings(cluster)),
+    }
+}
+
+/// All settings, also those that nobody named.
+pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
+    v1::SwarmSettings {
+        task_history_limit: i64::try_from(cluster.settings.tasks_kept()).ok(),
+        cert_expiry_secs: Some(certificate_lifetime_secs(cluster)),
+        labels: Some(v1::Labels { labels: cluster.settings.labels.as_map().clone() }),
+        force_rotate: Some(cluster.settings.force_rotate),
     }
 }
 

@@ -6,12 +6,15 @@ use proto::v1::{
     InspectSwarmResponse, JoinRequest, JoinResponse, JoinTokensRequest, JoinTokensResponse,
     KeyStatus, KeyStatusRequest, KeyStatusResponse, LeaveRequest, LeaveResponse, ManagerAsked,
     NodeRole, RemainsFound, RotateKeysRequest, RotateKeysResponse, RotateTokenRequest,
-    StatusRequest, StatusResponse, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest,
-    UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
+    StatusRequest, StatusResponse, SwarmSettings, UnlockKeyRequest, UnlockKeyResponse,
+    UnlockRequest, UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use tonic::{Request, Response, Status};
 use vault_core::access::{Kind, Need, Verb};
+use vault_core::command::Action;
+use vault_core::feature;
 use vault_core::node::Role;
+use vault_core::settings::SettingsChange;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
@@ -26,6 +29,8 @@ use crate::raft::{Freshness, View};
 /// Stands in place of the managers' token unless root asks.
 const MANAGER_WITHHELD: &str =
     "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
+const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the settings of the swarm: leave out --autolock, --cert-expiry and \
+    --task-history-limit, and change them afterwards with 'swarm update'";
 
 #[tonic::async_trait]
 impl Swarm for Daemon {
@@ -33,12 +38,19 @@ impl Swarm for Daemon {
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let is_owner = convert::is_owner(&request);
-        let InitRequest { advertise_addr, force_new_cluster, autolock, listen_addr, only_ask } =
-            request.into_inner();
-        if (force_new_cluster || only_ask || autolock) && !is_owner {
+        let mut asked = request.into_inner();
+        let settings = parse_settings(asked.settings.take())?;
+        let InitRequest {
+            advertise_addr, force_new_cluster, autolock, listen_addr, only_ask, ..
+        } = asked;
+        let is_roots = force_new_cluster || only_ask || autolock;
+        if (is_roots || settings.cert_expiry_secs.is_some()) && !is_owner {
             return Err(Status::permission_denied(
-                "only root may force a new cluster or turn autolock on. Repeat this as root",
+                "only root may force a new cluster, turn autolock on or set --cert-expiry. Repeat this as root",
             ));
+        }
+        if force_new_cluster && (autolock || !settings.is_empty()) {
+            return Err(Status::invalid_argument(KEEPS_SETTINGS));
         }
         if only_ask {
             let prospect = self.prospect().await.map_err(|error| errors::of_force(&error))?;
@@ -68,8 +80,8 @@ impl Swarm for Daemon {
             }));
         }
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
-        let founded =
-            self.init(addresses, autolock).await.map_err(|error| errors::of_init(&error))?;
+        let founded = self.init(addresses, autolock, settings).await;
+        let founded = founded.map_err(|error| errors::of_init(&error))?;
         Ok(Response::new(InitResponse {
             node_id: founded.node_id.to_string(),
             worker_token: founded.tokens.worker.to_string(),
@@ -161,6 +173,7 @@ impl Swarm for Daemon {
             index: own.index,
             version_index: cluster.meta.version_index,
             root_certificate: cluster.root_certificate.clone(),
+            settings: Some(status::settings(&cluster)),
         }))
     }
 
@@ -190,14 +203,28 @@ impl Swarm for Daemon {
     ) -> Result<Response<UpdateSwarmResponse>, Status> {
         let manager = self.manager()?;
         let context = convert::request_context(&request, &[])?;
-        let UpdateSwarmRequest { autolock, dry_run } = request.into_inner();
-        let Some(autolock) = autolock else {
+        let UpdateSwarmRequest { autolock, settings, dry_run } = request.into_inner();
+        let settings = parse_settings(settings)?;
+        if autolock.is_none() && settings.is_empty() {
             return Err(Status::invalid_argument("nothing is to be changed"));
-        };
-        if dry_run {
-            return would_change(&manager, &context, Some("change autolock")).await;
         }
-        let locked = manager.set_autolock(context, autolock).await;
+        if dry_run {
+            if settings.is_empty() {
+                return would_change(&manager, &context, Some("change autolock")).await;
+            }
+            let known = feature::permit(feature::SETTINGS, manager.consensus().level());
+            known.map_err(manager::CallError::from)?;
+            return would_change(&manager, &context, Some("change the settings of the swarm"))
+                .await;
+        }
+        // Whoever may change these may change autolock.
+        if !settings.is_empty() {
+            manager.act_for(context.clone(), Action::Configure(settings)).await?;
+        }
+        let locked = match autolock {
+            Some(is_on) => manager.set_autolock(context, is_on).await,
+            None => Ok(None),
+        };
         let locked = locked.map_err(|error| errors::of_locking(&error))?;
         let index = manager.consensus().view().state.index();
         let unlock_key = locked.map_or_else(String::new, |locked| locked.key.to_text().to_string());
@@ -293,6 +320,14 @@ pub(in crate::api) async fn would_change<T: Default>(
         }
         None => Ok(Response::new(T::default())),
     }
+}
+
+fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Status> {
+    let SwarmSettings { task_history_limit, cert_expiry_secs, labels, force_rotate } =
+        settings.unwrap_or_default();
+    let labels = labels.map(|labels| labels.labels);
+    SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
+        .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 fn remains_of(prospect: Prospect) -> RemainsFound {

@@ -24,6 +24,7 @@ use super::common::{
 use super::node::{node_from, node_to};
 use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
+use super::settings::{settings_from, settings_to};
 use super::{
     CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
     token,
@@ -163,6 +164,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
         roots: root::roots_to(&cluster.roots),
         api_root: cluster.api_root.as_ref().map(access::api_root_to),
         audit: audit::heads_to(&cluster.audit),
+        settings: settings_to(&cluster.settings),
     }
 }
 
@@ -185,6 +187,7 @@ pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecErr
         roots,
         api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
         audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
+        settings: cluster.settings.map(settings_from).transpose()?.unwrap_or_default(),
     })
 }
 

@@ -78,6 +78,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             lock_version: 0,
             api_root: None,
             audit: vault_core::audit::Heads::default(),
+            settings: vault_core::settings::Settings::default(),
             backups: Backups::default(),
             roots: Roots::default(),
         },

@@ -65,6 +65,7 @@ fn asked_for() -> Vec<(Action, bool)> {
         (Action::Reenroll(node_id(4), 99), true),
         (Action::SetAutolock(Some(sealed())), true),
         (Action::RotateUnlockKey(sealed()), true),
+        (Action::Configure(SettingsChange::default()), true),
         (Action::Root(root::Step::Abort(1)), true),
         (Action::Root(root::Step::SignBy(Vec::new())), true),
         (Action::Backup(backups::Step::Set(None)), true),

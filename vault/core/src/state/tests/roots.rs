@@ -228,3 +228,12 @@ fn a_root_that_was_taken_back_or_given_away_is_refused_for_ever() {
         assert_eq!(state.wanted_epoch(), Epoch(2), "{manner:?}");
     }
 }
+
+#[test]
+fn the_phases_of_a_rotation_leave_the_clusters_version_alone() {
+    let mut state = rotating(Phase::Prepared);
+    let raise = RaiseLevel { level: Level::known(), version: String::new() };
+    state.run(61, at(61, Action::RaiseLevel(raise)));
+    assert_eq!(take(&mut state, 62, Step::Enter(1, Phase::Trusting)), Outcome::Done);
+    assert_eq!(state.cluster().unwrap().meta.version_index, 61);
+}

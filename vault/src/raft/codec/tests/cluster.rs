@@ -1,6 +1,20 @@
 //! What came to clusters after their first form.
 
+use vault_core::settings::SettingsChange;
+
 use super::*;
+
+pub(super) fn settings() -> SettingsChange {
+    let (task_history, cert_expiry_secs) = (Some(0), Some(7_200));
+    SettingsChange { task_history, cert_expiry_secs, labels: Some(labels()), force_rotate: Some(3) }
+}
+
+#[test]
+fn a_cluster_with_settings_reads_as_it_was_written() {
+    let mut cluster = create_cluster().cluster;
+    cluster.configure(settings());
+    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+}
 
 #[test]
 fn a_cluster_with_scheduled_backups_reads_as_it_was_written() {

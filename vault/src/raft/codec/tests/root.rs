@@ -47,6 +47,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     ];
     let steps = steps.into_iter().map(|(name, step)| (name, Action::Root(step)));
     let others = [
+        ("configure", Action::Configure(cluster::settings())),
         ("reseal-root", Action::Reseal(vec![resealed])),
         ("renew-node-root", Action::RenewNode(node, renewed, None)),
     ];

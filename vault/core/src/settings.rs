@@ -1,0 +1,103 @@
+//! What can be set for the whole cluster, beside autolock, backups and the root.
+
+use std::collections::BTreeMap;
+
+use pki::leaf::LIFETIME_MIN_SECS;
+
+use crate::labels::{Labels, LabelsError};
+use crate::limits::{CERTIFICATE_LIFETIME_SECS_MAX, TASK_HISTORY, TASK_HISTORY_MAX};
+
+/// The settings of a cluster. How long certificates live stands with its roots.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// Tasks that are kept for each slot, if that was said.
+    pub task_history: Option<u32>,
+    pub labels: Labels,
+    /// What Docker's clients count up to ask for a new root.
+    pub force_rotate: u64,
+}
+
+impl Settings {
+    /// Tasks that are kept for each slot, the present one among them.
+    pub fn tasks_kept(&self) -> usize {
+        self.task_history.and_then(|kept| usize::try_from(kept).ok()).unwrap_or(TASK_HISTORY)
+    }
+}
+
+/// A change of them: what is not named stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SettingsChange {
+    pub task_history: Option<u32>,
+    /// Of node certificates that are issued from then on.
+    pub cert_expiry_secs: Option<u64>,
+    /// In place of all that are there.
+    pub labels: Option<Labels>,
+    pub force_rotate: Option<u64>,
+}
+
+/// A setting that is out of bounds.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    #[error(
+        "--task-history-limit is 0 to {TASK_HISTORY_MAX}, not {0}: managers keep the history in memory, so it cannot be unlimited"
+    )]
+    TaskHistory(i64),
+    /// Swarm's words.
+    #[error("minimum certificate expiry time is: 1h0m0s")]
+    ShortExpiry,
+    #[error("maximum certificate expiry time is: {}h0m0s", CERTIFICATE_LIFETIME_SECS_MAX / 3_600)]
+    LongExpiry,
+    #[error(transparent)]
+    Labels(#[from] LabelsError),
+}
+
+impl SettingsChange {
+    /// Takes settings that are within their bounds.
+    pub fn parse(
+        task_history: Option<i64>,
+        cert_expiry_secs: Option<u64>,
+        labels: Option<BTreeMap<String, String>>,
+        force_rotate: Option<u64>,
+    ) -> Result<Self, SettingsError> {
+        let bounded = |asked: i64| {
+            let kept = u32::try_from(asked).ok().filter(|kept| *kept <= TASK_HISTORY_MAX);
+            kept.ok_or(SettingsError::TaskHistory(asked))
+        };
+        match cert_expiry_secs {
+            Some(secs) if secs < LIFETIME_MIN_SECS => Err(SettingsError::ShortExpiry),
+            Some(secs) if secs > CERTIFICATE_LIFETIME_SECS_MAX => Err(SettingsError::LongExpiry),
+            Some(_) | None => Ok(Self {
+                task_history: task_history.map(bounded).transpose()?,
+                cert_expiry_secs,
+                labels: labels.map(Labels::parse).transpose()?,
+                force_rotate,
+            }),
+        }
+    }
+
+    /// Whether it names nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_have_bounds() {
+        use SettingsError::{LongExpiry, ShortExpiry, TaskHistory};
+        for (history, expiry_secs, expected) in [
+            (0, 3_600, None),
+            (100, CERTIFICATE_LIFETIME_SECS_MAX, None),
+            (-1, 3_600, Some(TaskHistory(-1))),
+            (101, 3_600, Some(TaskHistory(101))),
+            (5, 3_599, Some(ShortExpiry)),
+            (5, CERTIFICATE_LIFETIME_SECS_MAX + 1, Some(LongExpiry)),
+        ] {
+            let parsed = SettingsChange::parse(Some(history), Some(expiry_secs), None, None);
+            assert_eq!(parsed.err(), expected, "{history} {expiry_secs}");
+        }
+    }
+}

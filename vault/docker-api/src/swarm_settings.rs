@@ -1,0 +1,208 @@
+//! The settings in a swarm's specification: those that are taken, and the others, which are refused by name.
+
+use proto::v1;
+use serde_json::{Value, json};
+use service_spec::given::Given;
+
+use crate::refused::Refused;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// What Docker has where nobody names another one.
+pub(crate) const ADDRESS_POOL: &str = "10.0.0.0/8";
+pub(crate) const SUBNET_SIZE: u64 = 24;
+pub(crate) const DATA_PATH_PORT: u64 = 4_789;
+
+const TUNED: &str = "managers set this by themselves; leave it out";
+const NO_OVERLAY: &str = "it has no overlay networks; leave it out";
+
+/// Numbers that cannot change: where they stand, Docker's default, and the flag that sets them, if there is one.
+const FIXED: &[(&str, &str, u64, Option<&str>)] = &[
+    ("Raft", "SnapshotInterval", 10_000, Some("--snapshot-interval")),
+    ("Raft", "KeepOldSnapshots", 0, Some("--max-snapshots")),
+    ("Raft", "LogEntriesForSlowFollowers", 500, None),
+    ("Raft", "ElectionTick", 10, None),
+    ("Raft", "HeartbeatTick", 1, None),
+    ("Dispatcher", "HeartbeatPeriod", 5 * SECOND_NS, Some("--dispatcher-heartbeat")),
+];
+
+/// Names the flag that people type, and the field that programs send.
+pub(crate) fn refuse(flag: Option<&str>, field: &str, instead: &str) -> Refused {
+    let name = flag.map_or_else(|| field.to_owned(), |flag| format!("{flag} ({field})"));
+    let refused = Refused::unsupported(&name);
+    Refused { message: format!("{}: {instead}", refused.message), ..refused }
+}
+
+/// The specification, as far as it is not about autolock or who signs.
+pub(crate) fn shown(settings: &v1::SwarmSettings) -> Value {
+    let mut spec = json!({
+        "Name": "default",
+        "Labels": settings.labels.clone().unwrap_or_default().labels,
+        "Orchestration": { "TaskHistoryRetentionLimit": settings.task_history_limit() },
+        "Raft": {},
+        "Dispatcher": {},
+        "CAConfig": {
+            "NodeCertExpiry": settings.cert_expiry_secs().saturating_mul(SECOND_NS),
+            "ForceRotate": settings.force_rotate(),
+        },
+        "TaskDefaults": {},
+    });
+    for (part, field, default, _) in FIXED {
+        spec[part][field] = (*default).into();
+    }
+    spec
+}
+
+/// What a specification sets. Refused if it asks for what cannot be set.
+pub(crate) fn parse(spec: Given<'_>) -> Result<v1::SwarmSettings, Refused> {
+    refuse_fixed(spec)?;
+    let (orchestration, authority) = (spec.object("Orchestration")?, spec.object("CAConfig")?);
+    let history = "TaskHistoryRetentionLimit";
+    orchestration.only(&[history])?;
+    authority.only(&[
+        "NodeCertExpiry",
+        "ForceRotate",
+        "ExternalCAs",
+        "SigningCACert",
+        "SigningCAKey",
+    ])?;
+    let labels = spec.has("Labels").then(|| spec.labels("Labels")).transpose()?;
+    // Go's clients say 0 where they say nothing.
+    let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
+    Ok(v1::SwarmSettings {
+        task_history_limit: orchestration
+            .has(history)
+            .then(|| orchestration.signed(history))
+            .transpose()?,
+        cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
+        labels: labels.map(|labels| v1::Labels { labels }),
+        force_rotate: authority.number("ForceRotate")?.filter(|count| *count != 0),
+    })
+}
+
+/// What is wanted and not so already: clients send back all that they were shown.
+pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1::SwarmSettings {
+    fn other<T: PartialEq>(wanted: Option<T>, now: Option<&T>) -> Option<T> {
+        wanted.filter(|wanted| Some(wanted) != now)
+    }
+    v1::SwarmSettings {
+        task_history_limit: other(wanted.task_history_limit, now.task_history_limit.as_ref()),
+        cert_expiry_secs: other(wanted.cert_expiry_secs, now.cert_expiry_secs.as_ref()),
+        labels: other(wanted.labels, now.labels.as_ref()),
+        force_rotate: other(wanted.force_rotate, now.force_rotate.as_ref()),
+    }
+}
+
+/// Of a swarm that was just founded.
+pub(crate) fn defaults() -> v1::SwarmSettings {
+    v1::SwarmSettings {
+        task_history_limit: i64::try_from(vault_core::limits::TASK_HISTORY).ok(),
+        cert_expiry_secs: Some(pki::leaf::LIFETIME_DEFAULT_SECS),
+        labels: Some(v1::Labels::default()),
+        force_rotate: Some(0),
+    }
+}
+
+fn refuse_fixed(spec: Given<'_>) -> Result<(), Refused> {
+    spec.only(&[
+        "Name",
+        "Labels",
+        "Orchestration",
+        "Raft",
+        "Dispatcher",
+        "CAConfig",
+        "TaskDefaults",
+        "EncryptionConfig",
+    ])?;
+    if !["", "default"].contains(&spec.text("Name")?.as_str()) {
+        return Err(Refused::bad("swarm spec must be named \"default\""));
+    }
+    for &(part, field, default, flag) in FIXED {
+        if !is_default(spec.object(part)?, field, default) {
+            return Err(refuse(flag, &format!("{part}.{field}"), TUNED));
+        }
+    }
+    let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
+    spec.object("Raft")?.only(&fixed)?;
+    spec.object("Dispatcher")?.only(&fixed)?;
+    spec.object("EncryptionConfig")?.only(&["AutoLockManagers"])?;
+    let defaults = spec.object("TaskDefaults")?.only(&[]);
+    defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "name it in each service"))
+}
+
+/// Refuses what `init` and `join` say of overlay networks.
+pub(crate) fn refuse_overlay(given: Given<'_>) -> Result<(), Refused> {
+    let is_usual_pool = given.texts("DefaultAddrPool")?.iter().all(|pool| pool == ADDRESS_POOL);
+    let has_usual_size = is_default(given, "SubnetSize", SUBNET_SIZE);
+    let all = [
+        (is_usual_pool, "--default-addr-pool", "DefaultAddrPool"),
+        (has_usual_size, "--default-addr-pool-mask-length", "SubnetSize"),
+        (given.text("DataPathAddr")?.is_empty(), "--data-path-addr", "DataPathAddr"),
+        (is_default(given, "DataPathPort", DATA_PATH_PORT), "--data-path-port", "DataPathPort"),
+    ];
+    match all.into_iter().find(|(is_usual, ..)| !is_usual) {
+        Some((_, flag, field)) => Err(refuse(Some(flag), field, NO_OVERLAY)),
+        None => Ok(()),
+    }
+}
+
+/// Whether a number is not named, or is what it would be anyway.
+fn is_default(given: Given<'_>, field: &str, default: u64) -> bool {
+    given.number(field).is_ok_and(|number| [0, default].contains(&number.unwrap_or(0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change_of(spec: &Value) -> Result<v1::SwarmSettings, String> {
+        let wanted = parse(Given::of(spec).unwrap()).map_err(|refused| refused.message)?;
+        Ok(changed(wanted, &defaults()))
+    }
+
+    #[test]
+    fn what_clients_send_unasked_changes_nothing() {
+        let of_go = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
+            "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
+        for spec in [json!(null), of_go, shown(&defaults())] {
+            assert_eq!(change_of(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
+        }
+    }
+
+    #[test]
+    fn settings_are_shown_as_they_were_given() {
+        let settings = v1::SwarmSettings {
+            task_history_limit: Some(0),
+            cert_expiry_secs: Some(7_200),
+            labels: Some(v1::Labels { labels: [("a".into(), "b".into())].into() }),
+            force_rotate: Some(6_000_000_000_000),
+        };
+        assert_eq!(change_of(&shown(&settings)), Ok(settings));
+    }
+
+    #[test]
+    fn what_cannot_be_set_is_refused_by_name() {
+        for (spec, name) in [
+            (json!({ "Raft": { "SnapshotInterval": 5 } }), "--snapshot-interval (Raft.Snap"),
+            (json!({ "Raft": { "KeepOldSnapshots": 1 } }), "--max-snapshots"),
+            (json!({ "Raft": { "ElectionTick": 3 } }), "Raft.ElectionTick is not"),
+            (json!({ "Dispatcher": { "HeartbeatPeriod": -1 } }), "--dispatcher-heartbeat"),
+            (json!({ "TaskDefaults": { "LogDriver": { "Name": "syslog" } } }), "TaskDefaults"),
+            (json!({ "Orchestration": { "Other": 1 } }), "Other"),
+            (json!({ "Other": 1 }), "Other"),
+        ] {
+            let refused = change_of(&spec).unwrap_err();
+            assert!(refused.starts_with(name), "{spec}: {refused}");
+        }
+        let usual = json!({ "DefaultAddrPool": [ADDRESS_POOL], "SubnetSize": 24 });
+        assert_eq!(refuse_overlay(Given::of(&usual).unwrap()), Ok(()));
+        for (init, name) in [
+            (json!({ "DefaultAddrPool": ["2.0.0.0/16"] }), "--default-addr-pool ("),
+            (json!({ "SubnetSize": 26 }), "--default-addr-pool-mask-length"),
+            (json!({ "DataPathAddr": "eth0" }), "--data-path-addr"),
+            (json!({ "DataPathPort": 4242 }), "--data-path-port"),
+        ] {
+            let refused = refuse_overlay(Given::of(&init).unwrap()).unwrap_err().message;
+            assert!(refused.starts_with(name), "{init}: {refused}");
+        }
+    }
+}
