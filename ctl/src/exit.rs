@@ -47,6 +47,11 @@ impl Failure {
         Self { text: Some(text), code: self.code }
     }
 
+    /// The same, but one that ends without a word stays so: nobody may read the output any more.
+    pub(crate) fn with_note_unless_said(self, note: impl Display) -> Self {
+        if self.text.is_some() { self.with_note(note) } else { self }
+    }
+
     /// The runtime or signals cannot be had.
     pub(crate) fn to_start(error: io::Error) -> Self {
         Self::new(format_args!("cannot start: {error}"))

@@ -8,6 +8,9 @@ use std::num::IntErrorKind;
 
 use vault_core::name::VariableName;
 use vault_core::name::VariableNameError;
+use vault_core::service;
+use vault_core::service::GivenFile;
+use vault_core::service::Grant;
 use vault_core::versioned::Class;
 
 /// What one `--secret` asks for.
@@ -22,6 +25,19 @@ pub(crate) struct GrantRequest {
     pub(crate) version: String,
     /// The command finds it in this environment variable, too.
     pub(crate) variable: Option<VariableName>,
+}
+
+impl GrantRequest {
+    /// The same of an object that was found: its ID and its name.
+    pub(crate) fn grant(
+        &self,
+        class: Class,
+        object: (&str, &str),
+    ) -> Result<Grant, service::GrantError> {
+        let Self { target, uid, gid, mode, version, variable, .. } = self;
+        let file = GivenFile { target, uid, gid, mode: *mode, version };
+        Ok(Grant { variable: variable.clone(), ..Grant::parse(class, object, file)? })
+    }
 }
 
 /// Why a `--secret` is refused.

@@ -14,7 +14,7 @@ pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing stack
     ///
     /// A secret or config whose file changed gets a new version, and running tasks read it at once; all that changed
-    /// do so together.
+    /// do so together. If the cluster refuses a change, those before it are taken back.
     #[command(
         visible_alias = "up",
         after_help = "Examples:\n  coffer stack deploy -c stack.yml shop\n  \

@@ -3,6 +3,7 @@
 //! A stack is a label on its parts and nothing else, the same that Docker's client uses.
 
 mod deploy;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::io::Read;

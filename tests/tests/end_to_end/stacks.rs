@@ -123,6 +123,13 @@ fn a_stack_that_cannot_be_changes_nothing() {
             "",
             "service shop_web is there, and is not this stack's",
         ),
+        (
+            "services: { a: { command: x, secrets: [{ source: a, target: /etc/a }] } }\n\
+             secrets: { a: { content: x } }"
+                .to_owned(),
+            "",
+            "service shop_a: an absolute target",
+        ),
         (String::new(), "--prune", "top-level object must be a mapping"),
         ("services: {}".to_owned(), "--prune", "for that there is coffer stack rm shop"),
     ] {
@@ -130,10 +137,59 @@ fn a_stack_that_cannot_be_changes_nothing() {
         let typed = if more.is_empty() { &typed[..5] } else { &typed };
         let refused = node.coffer_reading(typed, text.as_bytes());
         assert_eq!(refused.code, Some(1), "{refused:?}");
-        assert!(refused.stderr.contains(expected), "{refused:?}");
+        assert!(refused.stderr.contains(expected) && refused.stdout.is_empty(), "{refused:?}");
         let secrets = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
         assert_eq!(secrets, "own\n", "{text}");
     }
     assert_eq!(node.coffer(&["secret", "versions", "-q", "own"]).said(), "1\n");
+    daemon.end();
+}
+
+#[test]
+fn a_deploy_that_is_refused_halfway_is_taken_back() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).said();
+    let deploy = |text: &str| {
+        node.coffer_reading(&["stack", "deploy", "--prune", "-c", "-", "shop"], text.as_bytes())
+    };
+    let first = "
+        services:
+          a: { command: sleep 1000, configs: [site] }
+          old: { command: sleep 1000, deploy: { replicas: 0 } }
+        configs: { site: { content: one } }";
+    deploy(first).said();
+    // Only the cluster knows that this takes the name of the last service.
+    coffer("service create -d --replicas 0 --name shop_Z -- sleep 1000");
+    let shown = || {
+        [
+            "service inspect --format {{.Spec}} shop_a shop_old",
+            "service ls --format {{.Name}}",
+            "config inspect --format {{.Spec}} shop_site",
+            "secret ls -q",
+        ]
+        .map(coffer)
+    };
+    let before = shown();
+    let second = "
+        services:
+          a: { command: sleep 2000, configs: [site], secrets: [pw] }
+          b: { command: sleep 1000, secrets: [pw] }
+          z: { command: sleep 1000 }
+        secrets: { pw: { content: x } }
+        configs: { site: { content: two, labels: { team: x } } }";
+    let refused = deploy(second);
+    let expected = [
+        "the new service shop_b",
+        "the update of service shop_a",
+        "the rotation of config shop_site from version 1 to 2",
+        "the new labels of config shop_site",
+        "the new secret shop_pw",
+    ];
+    let expected = expected.map(|what| format!("Taken back: {what}\n")).concat();
+    assert!(refused.code == Some(1) && refused.stderr.ends_with(&expected), "{refused:?}");
+    assert_eq!(shown(), before);
+    coffer("service rm shop_Z");
+    assert!(deploy(second).said().ends_with("Removing service shop_old\n"));
     daemon.end();
 }

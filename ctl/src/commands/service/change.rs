@@ -5,7 +5,6 @@ use std::sync::Arc;
 use vault_core::labels::Labels;
 use vault_core::name::ServiceName;
 use vault_core::service::Follow;
-use vault_core::service::GivenFile;
 use vault_core::service::Grant;
 use vault_core::service::Placement;
 use vault_core::service::ServiceSpec;
@@ -107,15 +106,7 @@ pub(crate) async fn grant_files(
         let mut files: Vec<_> = task.files_of(class).cloned().collect();
         for request in requests {
             let found = find(client, class, &request.source).await?;
-            let file = GivenFile {
-                target: &request.target,
-                uid: &request.uid,
-                gid: &request.gid,
-                mode: request.mode,
-                version: &request.version,
-            };
-            let file = Grant::parse(class, (&found.meta.id, &found.name), file)?;
-            files.push(Grant { variable: request.variable, ..file });
+            files.push(request.grant(class, (&found.meta.id, &found.name))?);
         }
         task.set_files(class, files);
     }

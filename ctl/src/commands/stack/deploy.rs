@@ -1,4 +1,5 @@
 //! `coffer stack deploy`: everything is read and looked up first; then the cluster is changed, values before services.
+//! If one of these changes is refused, those before it are taken back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +11,9 @@ use super::folder_of;
 use super::of_label;
 use super::of_stack;
 use super::read_files;
+use super::undo;
+use super::undo::Done;
+use super::undo::Rotated;
 use super::variable;
 use crate::args::DeployArgs;
 use crate::args::Prune;
@@ -36,7 +40,13 @@ use crate::objects::Versioned;
 use crate::out;
 use crate::plaintext::Plaintext;
 use service_spec::Service;
+use vault_core::id::ObjectId;
+use vault_core::service::TaskSpec;
 use vault_core::versioned::Class;
+
+/// Follows what went wrong once the cluster had taken all changes.
+const STAYS: &str = "The stack is deployed, and stays so. To go back, deploy the former files, or use 'coffer service rollback' and \
+    'coffer secret rollback'.";
 
 /// Makes the cluster what the files say.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
@@ -49,6 +59,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     unset.iter().chain(&warnings).for_each(out::error_line);
     for service in &services {
         service::refuse_duplicates(&service.secrets, &service.configs)?;
+        refuse_unfit(service)?;
     }
     if services.is_empty() && !args.prune.is_empty() {
         return Err(StackError::PruneAll(args.stack).into());
@@ -62,29 +73,81 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let client = Client::connect(host).await?;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
     let configs = look_up(&client, Class::Config, &args.stack, configs).await?;
-    let mut known = Vec::new();
-    for service in &services {
-        known.push(look_up_service(&client, &args.stack, service.spec.name.as_str()).await?);
+    let mut found = Vec::new();
+    for service in services {
+        look_up_registry(&client, &service, &values[0]).await?;
+        let known = look_up_service(&client, &args.stack, service.spec.name.as_str()).await?;
+        found.push((service, known));
     }
-    if args.prune.contains(&Prune::Services) {
-        prune_services(&client, &args.stack, &kept).await?;
+    let mut done = Vec::new();
+    let ids = match Box::pin(change(&client, [secrets, configs], found, &mut done)).await {
+        Ok(ids) => ids,
+        Err(failure) => return Err(Box::pin(undo::take_back(&client, done, failure)).await),
+    };
+    // What is removed cannot be brought back, so it comes last. Whether somebody waits changes nothing in the cluster.
+    let rest = async {
+        prune(&client, &args, &kept, &values).await?;
+        for id in ids.iter().filter(|_| !args.detach) {
+            converge::wait(&client, id, args.quiet).await?;
+        }
+        Ok(())
+    };
+    Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_said(STAYS))
+}
+
+/// Refuses a service that the cluster would refuse whatever it holds.
+fn refuse_unfit(service: &StackService) -> Result<(), Failure> {
+    let mut spec = service.spec.clone();
+    let any = ObjectId::from_entropy([0; 17]);
+    for (class, requests) in [(Class::Secret, &service.secrets), (Class::Config, &service.configs)]
+    {
+        let files = requests.iter().map(|one| one.grant(class, (any.as_str(), &one.source)));
+        Arc::make_mut(&mut spec.task).set_files(class, files.collect::<Result<_, _>>()?);
     }
-    Box::pin(settle(&client, Class::Secret, secrets)).await?;
-    Box::pin(settle(&client, Class::Config, configs)).await?;
+    let checked = spec.checked().map(drop);
+    checked.map_err(|error| Failure::new(format_args!("service {}: {error}", service.spec.name)))
+}
+
+/// The secret that an image is fetched with need not be one that the files name.
+async fn look_up_registry(
+    client: &Client,
+    service: &StackService,
+    secrets: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let other = service.registry.clone().filter(|request| !secrets.contains(&request.source));
+    service::grant_registry(client, &mut TaskSpec::default(), Some(Registry(other))).await
+}
+
+/// Makes and changes everything, notes it in `done`, and gives the IDs of the services.
+async fn change(
+    client: &Client,
+    [secrets, configs]: [Vec<Wanted>; 2],
+    services: Vec<(StackService, Option<Service>)>,
+    done: &mut Vec<Done>,
+) -> Result<Vec<String>, Failure> {
+    Box::pin(settle(client, Class::Secret, secrets, done)).await?;
+    Box::pin(settle(client, Class::Config, configs, done)).await?;
     let mut ids = Vec::new();
-    for (service, known) in services.into_iter().zip(known) {
-        ids.push(Box::pin(put(&client, service, known)).await?);
+    for (service, known) in services {
+        ids.push(Box::pin(put(client, service, known, done)).await?);
+    }
+    Ok(ids)
+}
+
+async fn prune(
+    client: &Client,
+    args: &DeployArgs,
+    services: &BTreeSet<String>,
+    [secrets, configs]: &[BTreeSet<String>; 2],
+) -> Result<(), Failure> {
+    if args.prune.contains(&Prune::Services) {
+        prune_services(client, &args.stack, services).await?;
     }
     for (class, kind, kept) in
-        [(Class::Secret, Prune::Secrets, &values[0]), (Class::Config, Prune::Configs, &values[1])]
+        [(Class::Secret, Prune::Secrets, secrets), (Class::Config, Prune::Configs, configs)]
     {
         if args.prune.contains(&kind) {
-            prune_values(&client, class, &args.stack, kept).await?;
-        }
-    }
-    if !args.detach {
-        for id in ids {
-            converge::wait(&client, &id, args.quiet).await?;
+            prune_values(client, class, &args.stack, kept).await?;
         }
     }
     Ok(())
@@ -155,19 +218,30 @@ async fn look_up(
 }
 
 /// Makes what is not there; of the rest, all values that changed get a version, as one.
-async fn settle(client: &Client, class: Class, values: Vec<Wanted>) -> Result<(), Failure> {
-    let mut again = Vec::new();
+async fn settle(
+    client: &Client,
+    class: Class,
+    values: Vec<Wanted>,
+    done: &mut Vec<Done>,
+) -> Result<(), Failure> {
+    let (mut again, mut before) = (Vec::new(), Vec::new());
     for Wanted { value, plaintext, found } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
         match (found, source) {
             (_, Source::External) => {}
             (Some(found), _) => {
-                if found.labels != labels {
-                    let labels = Some((labels, found.meta.version_index));
-                    let change = Change { labels, version_limit: None };
-                    client.update_secret(class, &found.meta.id, change).await?;
+                if let Some(plaintext) = plaintext {
+                    let (name, id) = (found.name.clone(), found.meta.id.clone());
+                    let current = undo::current(&found).unwrap_or_default();
+                    again.push((name.clone(), plaintext));
+                    before.push(Rotated { name, id, before: current, added: 0 });
                 }
-                again.extend(plaintext.map(|plaintext| (found.name, plaintext)));
+                if found.labels != labels {
+                    let seen = Some((labels.clone(), found.meta.version_index));
+                    let change = Change { labels: seen, version_limit: None };
+                    client.update_secret(class, &found.meta.id, change).await?;
+                    done.push(Done::Labelled { class, before: Box::new(found), labels });
+                }
             }
             (None, source) => {
                 out::progress(format_args!("Creating {class} {name}"))?;
@@ -175,17 +249,34 @@ async fn settle(client: &Client, class: Class, values: Vec<Wanted>) -> Result<()
                     if let Source::Driver(driver) = source { driver } else { String::new() };
                 let traits = Traits { labels, template_driver, driver, ..Traits::default() };
                 let value = plaintext.unwrap_or_else(Plaintext::none);
-                client.create_secrets(class, vec![(name, value)], &traits).await?;
+                let ids =
+                    client.create_secrets(class, vec![(name.clone(), value)], &traits).await?;
+                done.push(Done::CreatedValue { class, name, id: ids.concat() });
             }
         }
     }
-    for part in parts(again) {
-        let names: Vec<_> = part.iter().map(|(name, _)| name.clone()).collect();
+    rotate(client, class, (again, before), done).await
+}
+
+/// Gives those values a version that are not the current ones. `before` says, in the same order, how each stood.
+async fn rotate(
+    client: &Client,
+    class: Class,
+    (values, before): (Vec<(String, Plaintext)>, Vec<Rotated>),
+    done: &mut Vec<Done>,
+) -> Result<(), Failure> {
+    let mut before = before.into_iter();
+    for part in parts(values) {
         let rotation = Rotation { is_active: true, only_changed: true, ..Rotation::default() };
         let numbers = client.rotate_secrets(class, part, rotation).await?;
-        for (name, number) in names.iter().zip(numbers).filter(|(_, number)| *number != 0) {
-            out::progress(format_args!("Rotating {class} {name} to version {number}"))?;
-        }
+        let all = numbers.into_iter().zip(&mut before).filter(|(added, _)| *added != 0);
+        let all: Vec<_> = all.map(|(added, one)| Rotated { added, ..one }).collect();
+        let line = |Rotated { name, added, .. }: &Rotated| {
+            format!("Rotating {class} {name} to version {added}")
+        };
+        let lines: Vec<_> = all.iter().map(line).collect();
+        done.extend((!all.is_empty()).then_some(Done::Rotated(class, all)));
+        lines.into_iter().try_for_each(out::progress)?;
     }
     Ok(())
 }
@@ -233,6 +324,7 @@ async fn put(
     client: &Client,
     service: StackService,
     known: Option<Service>,
+    done: &mut Vec<Done>,
 ) -> Result<String, Failure> {
     let StackService { mut spec, secrets, configs, registry } = service;
     let task = Arc::make_mut(&mut spec.task);
@@ -240,12 +332,16 @@ async fn put(
     service::grant_files(client, task, [secrets, configs]).await?;
     let Some(known) = known else {
         out::progress(format_args!("Creating service {}", spec.name))?;
-        return Ok(client.create_service(&spec).await?);
+        let id = client.create_service(&spec).await?;
+        done.push(Done::CreatedService { name: spec.name.to_string(), id: id.clone() });
+        return Ok(id);
     };
     out::progress(format_args!("Updating service {} (id: {})", spec.name, known.id))?;
     task.forced = known.spec.task.forced;
     client.update_service(&known, &spec).await?;
-    Ok(known.id)
+    let id = known.id.clone();
+    done.extend((known.spec != spec).then(|| Done::UpdatedService(Box::new(known))));
+    Ok(id)
 }
 
 async fn prune_services(
