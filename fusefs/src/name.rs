@@ -49,12 +49,9 @@ pub enum FileNameError {
         /// Bytes of the name that was asked for.
         bytes: usize,
     },
-    /// A path, not a name.
-    #[error("file name has a slash at byte {at}")]
-    Slash {
-        /// Offset of the first one.
-        at: usize,
-    },
+    /// It begins or ends with a slash, or has two in a row.
+    #[error("file name has a slash too many")]
+    Slash,
     /// NUL, a line end, or another character that no listing shows faithfully.
     #[error("file name has a control character at byte {at}")]
     Control {
@@ -69,8 +66,8 @@ pub enum FileNameError {
     TwoDots,
 }
 
-/// The name of a file in a subtree: 1 to 255 bytes, no slash, no control character, not `.`, and
-/// not starting with `..`.
+/// The name of a file in a subtree, with the directories that it is in: 1 to 255 bytes, no control character, and between
+/// its slashes no part that is empty, is `.`, or starts with `..`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileName(String);
 
@@ -83,19 +80,23 @@ impl FileName {
         if text.len() > NAME_BYTES_MAX {
             return Err(FileNameError::TooLong { bytes: text.len() });
         }
-        if let Some(at) = text.find('/') {
-            return Err(FileNameError::Slash { at });
-        }
         if let Some(at) = text.find(char::is_control) {
             return Err(FileNameError::Control { at });
         }
-        if text == "." {
-            return Err(FileNameError::Dot);
-        }
-        if text.starts_with("..") {
-            return Err(FileNameError::TwoDots);
+        for part in text.split('/') {
+            match part {
+                "" => return Err(FileNameError::Slash),
+                "." => return Err(FileNameError::Dot),
+                _ if part.starts_with("..") => return Err(FileNameError::TwoDots),
+                _ => {}
+            }
         }
         Ok(Self(text.to_owned()))
+    }
+
+    /// The directories that it is in, each with its whole path, the outermost first.
+    pub(crate) fn directories(&self) -> impl Iterator<Item = &str> {
+        self.0.match_indices('/').filter_map(|(at, _)| self.0.get(..at))
     }
 
     /// The name as text.
@@ -126,7 +127,11 @@ mod tests {
             (".", Some(FileNameError::Dot)),
             ("..", Some(FileNameError::TwoDots)),
             ("..data", Some(FileNameError::TwoDots)),
-            ("a/b", Some(FileNameError::Slash { at: 1 })),
+            ("a/b", None),
+            ("/a", Some(FileNameError::Slash)),
+            ("a/", Some(FileNameError::Slash)),
+            ("a/./b", Some(FileNameError::Dot)),
+            ("a/../b", Some(FileNameError::TwoDots)),
             ("a\0b", Some(FileNameError::Control { at: 1 })),
             ("a\n", Some(FileNameError::Control { at: 1 })),
             ("\u{85}", Some(FileNameError::Control { at: 0 })),

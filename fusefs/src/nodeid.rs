@@ -24,6 +24,7 @@ pub(crate) enum Domain {
     SetFile,
     Revision,
     Events,
+    Subdirectory,
 }
 
 impl Domain {
@@ -35,6 +36,7 @@ impl Domain {
             Self::SetFile => 4,
             Self::Revision => 5,
             Self::Events => 6,
+            Self::Subdirectory => 7,
         }
     }
 }

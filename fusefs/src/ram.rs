@@ -1,6 +1,6 @@
 //! The way without FUSE: files in memory, behind links as Kubernetes has them.
 //!
-//! `token` leads to `..data/token`, and `..data` to the directory of one revision. To change all files is one rename, which
+//! `token` leads to `..data/token`, as a directory `tls` does to `..data/tls`, and `..data` to the directory of one revision. To change all files is one rename, which
 //! those who watch the directory by inotify see. Nothing here is told of who opens, and what is open cannot be taken away.
 
 use std::collections::BTreeSet;
@@ -33,6 +33,8 @@ use crate::tree::SET_DIRECTORY;
 
 /// The link that takes the place of [`SET_DIRECTORY`].
 const NEXT_SET: &str = "..next";
+
+const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// A task's files in memory: a tmpfs that is never swapped or, where the kernel refuses that, a ramfs. Who has this can
 /// write there; a task gets a mount through which nobody can.
@@ -134,20 +136,27 @@ impl RamFiles {
     fn write(&self, number: u64, files: &[File]) -> io::Result<()> {
         let name = folder(number);
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
-        let directory = self.open(number)?;
+        let directory = open_directory(self.root.as_fd(), &name)?;
+        // In order, so that each comes after the one that it is in.
+        let below: BTreeSet<&str> = files.iter().flat_map(|file| file.name.directories()).collect();
+        for name in below {
+            rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
+            rustix::fs::chmodat(&directory, name, DIRECTORY_MODE, AtFlags::empty())?;
+        }
         for file in files {
             write(&directory, file)?;
         }
         // Whatever the umask of this process.
-        Ok(rustix::fs::fchmod(&directory, Mode::from_raw_mode(0o755))?)
+        Ok(rustix::fs::fchmod(&directory, DIRECTORY_MODE)?)
     }
 
-    /// A link for each file, owned as the file is, and no other.
+    /// A link for each name at the top, owned as the first file of that name is, and no other.
     fn link(&self, files: &[File]) -> io::Result<()> {
         let mut before: BTreeSet<String> = names(self.root.as_fd())?;
+        let mut linked = BTreeSet::new();
         for file in files {
-            let name = file.name.as_str();
-            if before.remove(name) {
+            let name = file.name.directories().next().unwrap_or(file.name.as_str());
+            if !linked.insert(name) || before.remove(name) {
                 continue;
             }
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
@@ -161,27 +170,45 @@ impl RamFiles {
         Ok(())
     }
 
-    fn open(&self, number: u64) -> Result<OwnedFd, Errno> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        rustix::fs::openat(&self.root, folder(number), flags, Mode::empty())
-    }
-
     fn truncate(&self, number: u64) -> io::Result<()> {
-        let directory = self.open(number)?;
-        for name in names(directory.as_fd())? {
-            let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            rustix::fs::openat(&directory, name, flags, Mode::empty())?;
-        }
-        Ok(())
+        truncate(self.root.as_fd(), &folder(number))
     }
 
     fn remove(&self, number: u64) -> io::Result<()> {
-        let directory = self.open(number)?;
-        for name in names(directory.as_fd())? {
-            rustix::fs::unlinkat(&directory, name, AtFlags::empty())?;
-        }
-        Ok(rustix::fs::unlinkat(&self.root, folder(number), AtFlags::REMOVEDIR)?)
+        remove(self.root.as_fd(), &folder(number))
     }
+}
+
+fn open_directory(parent: BorrowedFd<'_>, name: &str) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    rustix::fs::openat(parent, name, flags, Mode::empty())
+}
+
+/// Empties a file, or all files below a directory.
+fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    match rustix::fs::openat(parent, name, flags, Mode::empty()) {
+        Err(Errno::ISDIR) => for_each_in(parent, name, truncate),
+        opened => Ok(opened.map(drop)?),
+    }
+}
+
+/// Removes a file, or a directory with all that is in it.
+fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
+    match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => for_each_in(parent, name, remove)?,
+        removed => return Ok(removed?),
+    }
+    Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+}
+
+fn for_each_in(
+    parent: BorrowedFd<'_>,
+    name: &str,
+    act: fn(BorrowedFd<'_>, &str) -> io::Result<()>,
+) -> io::Result<()> {
+    let directory = open_directory(parent, name)?;
+    names(directory.as_fd())?.iter().try_for_each(|name| act(directory.as_fd(), name))
 }
 
 fn folder(number: u64) -> String {

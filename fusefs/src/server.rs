@@ -322,9 +322,10 @@ impl Filesystem for Server {
             Err(refusal) => return reply.error(errno(refusal)),
         };
         let dots = [".", ".."].map(|name| (ino, FileType::Directory, name));
-        let files = listing
-            .iter()
-            .map(|(name, ino)| (INodeNo(ino.0), FileType::RegularFile, name.as_str()));
+        let files = listing.iter().map(|entry| {
+            let kind = if entry.is_directory { FileType::Directory } else { FileType::RegularFile };
+            (INodeNo(entry.ino.0), kind, &*entry.name)
+        });
         let skipped = usize::try_from(offset).unwrap_or(usize::MAX);
         for (next, (ino, kind, name)) in (1..).zip(dots.into_iter().chain(files)).skip(skipped) {
             if reply.add(ino, next, kind, name) {

@@ -84,6 +84,12 @@ pub enum PublishError {
         /// The name.
         name: String,
     },
+    /// A file would have the name of a directory that another one is in.
+    #[error("{name:?} is both a file and a directory")]
+    FileAndDirectory {
+        /// The name.
+        name: String,
+    },
     /// More than a subtree shows.
     #[error("subtree has {files} files, at most {SUBTREE_FILES_MAX} are allowed")]
     TooManyFiles {
@@ -121,6 +127,8 @@ pub(crate) enum Refusal {
 pub(crate) struct Attributes {
     pub(crate) ino: Ino,
     pub(crate) is_directory: bool,
+    /// Programs such as `find` go by their number.
+    pub(crate) subdirectories: u32,
     pub(crate) size: u64,
     pub(crate) mode: u32,
     pub(crate) uid: u32,
@@ -266,6 +274,7 @@ impl Leaf {
         self.content().map(|_| Attributes {
             ino,
             is_directory: false,
+            subdirectories: 0,
             size: self.size(),
             mode: self.mode,
             uid: self.uid,
@@ -330,7 +339,7 @@ impl Tree {
             let ino = subtree.ok_or(Refusal::NoEntry)?.events;
             return Ok(Found { attributes: self.attributes(ino)?, lasting: true });
         }
-        let ino = directory.listing.get(name).ok_or(Refusal::NoEntry)?;
+        let ino = directory.listing.get(name).ok_or(Refusal::NoEntry)?.ino;
         Ok(Found { attributes: self.attributes(ino)?, lasting: true })
     }
 
@@ -350,6 +359,7 @@ impl Tree {
         let of_directory = |modified_ns, mode| Attributes {
             ino,
             is_directory: true,
+            subdirectories: 0,
             size: 0,
             mode,
             uid: 0,
@@ -360,7 +370,9 @@ impl Tree {
             return Ok(of_directory(0, 0o555));
         }
         if let Some(directory) = self.directories.get(&ino) {
-            return Ok(of_directory(directory.modified_ns, 0o555));
+            let subdirectories = directory.listing.directories().count();
+            let subdirectories = u32::try_from(subdirectories).unwrap_or(u32::MAX);
+            return Ok(Attributes { subdirectories, ..of_directory(directory.modified_ns, 0o555) });
         }
         if self.events.contains_key(&ino) {
             // Like a file of `/proc`: its size is known when it is read.
@@ -396,13 +408,32 @@ impl Tree {
 
     /// The names and versions that a subtree shows, each in a line.
     pub(crate) fn versions(&self, id: SubtreeId) -> String {
-        let top = self.top(id).and_then(|top| self.directories.get(&top));
-        let shown = top.into_iter().flat_map(|directory| directory.listing.iter());
-        let lines = shown.filter_map(|(name, ino)| {
-            let version = self.leaves.get(&ino)?.identity.version;
-            Some(format!("{} {version}\n", name.as_str()))
-        });
-        lines.collect()
+        let shown = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
+        let sorted: BTreeMap<_, _> = shown.collect();
+        let line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
+        sorted.into_iter().map(line).collect()
+    }
+
+    /// The files that a subtree shows now.
+    fn shown(&self, id: SubtreeId) -> impl Iterator<Item = &Leaf> {
+        self.files_below(self.top(id)).filter_map(|ino| self.leaves.get(&ino))
+    }
+
+    /// These directories, and all that are in them, however deep.
+    fn directories_below(&self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
+        let mut all: Vec<Ino> = outermost.into_iter().collect();
+        let mut next = 0;
+        while let Some(ino) = all.get(next).copied() {
+            all.extend(self.directories.get(&ino).iter().flat_map(|one| one.listing.directories()));
+            next += 1;
+        }
+        all
+    }
+
+    /// The files in these directories, however deep.
+    fn files_below(&self, outermost: impl IntoIterator<Item = Ino>) -> impl Iterator<Item = Ino> {
+        let all = self.directories_below(outermost).into_iter();
+        all.filter_map(|ino| self.directories.get(&ino)).flat_map(|one| one.listing.files())
     }
 
     /// What must be known before a node is opened. A superseded one is stale: the kernel looks the
@@ -518,15 +549,11 @@ impl Tree {
             (None, Some(id)) => Some(*id),
             (None, None) => self.leaves.get(&ino).map(|leaf| leaf.subtree),
         };
-        let top = id.and_then(|id| self.subtrees.get(&id)).map(|subtree| subtree.top);
-        let Some(directory) = top.and_then(|top| self.directories.get(&top)) else {
-            return Room { bytes: 0, files: 0 };
-        };
-        let sizes = directory.listing.nodes().filter_map(|ino| self.leaves.get(&ino));
-        Room {
-            bytes: sizes.map(Leaf::size).fold(0, u64::saturating_add),
-            files: u64::try_from(directory.listing.len()).unwrap_or(u64::MAX),
-        }
+        let sizes = id.into_iter().flat_map(|id| self.shown(id)).map(Leaf::size);
+        sizes.fold(Room { bytes: 0, files: 0 }, |room, size| Room {
+            bytes: room.bytes.saturating_add(size),
+            files: room.files.saturating_add(1),
+        })
     }
 }
 

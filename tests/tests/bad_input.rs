@@ -162,7 +162,7 @@ fn services_are_held_to_swarms_rules() {
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
-    for secret in ["source=pw,target=a/b", "source=pw,target=.."] {
+    for secret in ["source=pw,target=a/../b", "source=pw,target=.."] {
         let create = ["service", "create", "-d", "--name", "web", "--secret", secret, "--", "true"];
         let run = node.coffer(&create);
         assert!(matches!(run.code, Some(1 | 125)), "{secret}: {run:?}");

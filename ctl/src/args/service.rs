@@ -106,7 +106,7 @@ pub(crate) enum ServiceCommand {
 }
 
 /// Not a comment of the field: the brackets would be links there.
-const SECRET_HELP: &str = "Secret for the tasks: its name, or source=NAME[,target=FILE][,uid=U][,gid=G][,mode=0444]; \
+const SECRET_HELP: &str = "Secret for the tasks: its name, or source=NAME[,target=PATH][,uid=U][,gid=G][,mode=0444]; \
      NAME@VERSION pins a version by its number, or follows another label. With ,env=VARIABLE a command finds it in its \
      environment, too";
 

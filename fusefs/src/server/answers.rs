@@ -40,8 +40,11 @@ fn time(ns: i64) -> SystemTime {
 
 pub(super) fn attr(of: &Attributes) -> FileAttr {
     let modified = time(of.modified_ns);
-    let (kind, nlink) =
-        if of.is_directory { (FileType::Directory, 2) } else { (FileType::RegularFile, 1) };
+    let (kind, nlink) = if of.is_directory {
+        (FileType::Directory, of.subdirectories.saturating_add(2))
+    } else {
+        (FileType::RegularFile, 1)
+    };
     FileAttr {
         ino: INodeNo(of.ino.0),
         size: of.size,

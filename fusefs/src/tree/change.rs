@@ -22,6 +22,7 @@ use super::SUBTREE_FILES_MAX;
 use super::Standing;
 use super::Subtree;
 use super::Tree;
+use super::listing::Entry;
 use crate::name::FileName;
 use crate::name::SubtreeId;
 use crate::namespace::Inside;
@@ -41,6 +42,12 @@ pub(crate) struct Change {
 
 type Files = BTreeMap<FileName, File>;
 
+/// What a name in a directory stands for: a file, or the files below it with the rest of their names.
+enum Named<'a> {
+    File(&'a File),
+    Directory(Vec<(&'a str, &'a File)>),
+}
+
 impl Tree {
     /// Shows a new subtree.
     pub(crate) fn publish(&mut self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
@@ -49,9 +56,8 @@ impl Tree {
         }
         let files = by_name(files)?;
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
-        let modified_ns = newest(&files);
-        self.directories
-            .insert(top, Directory { subtree: id, listing: Arc::default(), modified_ns });
+        let empty = Directory { subtree: id, listing: Arc::default(), modified_ns: 0 };
+        self.directories.insert(top, empty);
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
         let set = self.revision_of(id, &files);
@@ -82,7 +88,7 @@ impl Tree {
             let before = std::mem::replace(&mut subtree.set, set);
             let dropped = subtree.previous.replace(before);
             if let Some(dropped) = dropped.filter(|dropped| dropped.digest != set.digest) {
-                self.directories.remove(&dropped.directory);
+                self.remove_directories([dropped.directory]);
             }
         }
         let mut change = Change { attributes: self.show(id, &files), pages: Vec::new() };
@@ -117,7 +123,7 @@ impl Tree {
             .copied()
             .collect();
         for directory in self.directories.values_mut().filter(|of| of.subtree == id) {
-            if directory.listing.nodes().any(|ino| gone.contains(&ino)) {
+            if directory.listing.files().any(|ino| gone.contains(&ino)) {
                 directory.listing = Arc::new(directory.listing.only(|ino| !gone.contains(&ino)));
             }
         }
@@ -134,10 +140,7 @@ impl Tree {
         self.events.remove(&subtree.events);
         change.attributes.push(subtree.events);
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
-        for ino in sets.chain([subtree.top]) {
-            self.directories.remove(&ino);
-            change.attributes.push(ino);
-        }
+        change.attributes.extend(self.remove_directories(sets.chain([subtree.top])));
         for ino in subtree.leaves {
             self.take_away(id, ino, &mut change);
         }
@@ -174,22 +177,60 @@ impl Tree {
     fn show(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
         let Some(subtree) = self.subtrees.get(&id) else { return Vec::new() };
         let (top, set) = (subtree.top, subtree.set);
-        let mut changed = vec![top];
-        let modified_ns = newest(files);
-        for (directory, place) in
-            [(top, Place::Top), (set.directory, Place::Set { digest: set.digest })]
-        {
-            let put = |(name, file): (&FileName, &File)| {
-                (name.clone(), self.put(id, place, file, &mut changed))
-            };
-            let listing = Listing::of(files.iter().map(put));
-            if let Some(subtree) = self.subtrees.get_mut(&id) {
-                subtree.leaves.extend(listing.nodes());
-            }
-            let listing = Arc::new(listing);
-            self.directories.insert(directory, Directory { subtree: id, listing, modified_ns });
-        }
+        let mut changed = Vec::new();
+        let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
+        self.fill(top, (id, Place::Top), all(), &mut changed);
+        self.fill(set.directory, (id, Place::Set { digest: set.digest }), all(), &mut changed);
         changed
+    }
+
+    /// Makes a directory show these files, by their names below it. A directory that was in it keeps its node while any file
+    /// is in that: a process may stand there, or have it open.
+    fn fill(
+        &mut self,
+        directory: Ino,
+        (id, place): (SubtreeId, Place),
+        files: Vec<(&str, &File)>,
+        changed: &mut Vec<Ino>,
+    ) {
+        let modified_ns = files.iter().map(|(_, file)| file.modified_ns).max().unwrap_or(0);
+        let before = self.directories.get(&directory).map(|one| Arc::clone(&one.listing));
+        // What is new to the kernel needs no notice.
+        changed.extend(before.as_ref().map(|_| directory));
+        let before = before.unwrap_or_default();
+        let mut entries = Vec::new();
+        for (name, named) in by_first_part(files) {
+            let (ino, is_directory) = match named {
+                Named::File(file) => (self.put(id, place, file, changed), false),
+                Named::Directory(files) => {
+                    let known = before.get(name).filter(|entry| entry.is_directory);
+                    let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
+                    let fresh = || self.claim(Domain::Subdirectory, &parts, |_| false);
+                    let ino = known.map_or_else(fresh, |entry| entry.ino);
+                    self.fill(ino, (id, place), files, changed);
+                    (ino, true)
+                }
+            };
+            entries.push(Entry { name: name.into(), ino, is_directory });
+        }
+        let listing = Arc::new(Listing::of(entries.into_iter()));
+        let stay: BTreeSet<Ino> = listing.directories().collect();
+        changed.extend(
+            self.remove_directories(before.directories().filter(|ino| !stay.contains(ino))),
+        );
+        if let Some(subtree) = self.subtrees.get_mut(&id) {
+            subtree.leaves.extend(listing.files());
+        }
+        self.directories.insert(directory, Directory { subtree: id, listing, modified_ns });
+    }
+
+    /// Removes directories with all that are in them, and gives their nodes. Their files are the caller's business.
+    fn remove_directories(&mut self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
+        let all = self.directories_below(outermost);
+        for ino in &all {
+            self.directories.remove(ino);
+        }
+        all
     }
 
     fn put(&mut self, id: SubtreeId, place: Place, file: &File, changed: &mut Vec<Ino>) -> Ino {
@@ -231,19 +272,14 @@ impl Tree {
     fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
-        if let Some(previous) = subtree.previous
-            && let Some(directory) = self.directories.get_mut(&previous.directory)
-        {
+        for ino in self.directories_below(subtree.previous.map(|previous| previous.directory)) {
+            let Some(directory) = self.directories.get_mut(&ino) else { continue };
             let leaves = &self.leaves;
             let left = directory.listing.only(|ino| leaves.get(&ino).is_some_and(is_granted));
             directory.listing = Arc::new(left);
         }
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
-        let shown: BTreeSet<Ino> = sets
-            .chain([subtree.top])
-            .filter_map(|ino| self.directories.get(&ino))
-            .flat_map(|directory| directory.listing.nodes())
-            .collect();
+        let shown: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
         let gone: Vec<Ino> = subtree.leaves.difference(&shown).copied().collect();
         let changes = subtree.changes;
         for ino in gone {
@@ -370,11 +406,28 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
             return Err(PublishError::NameTwice { name: name.as_str().to_owned() });
         }
     }
-    Ok(sorted)
+    let both =
+        sorted.keys().flat_map(FileName::directories).find(|name| sorted.contains_key(*name));
+    match both.map(str::to_owned) {
+        Some(name) => Err(PublishError::FileAndDirectory { name }),
+        None => Ok(sorted),
+    }
 }
 
-fn newest(files: &Files) -> i64 {
-    files.values().map(|file| file.modified_ns).max().unwrap_or(0)
+/// The names of one directory. No name is both a file's and a directory's: [`by_name`] has seen to that.
+fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Named<'a>> {
+    let mut names = BTreeMap::new();
+    for (name, file) in files {
+        let Some((first, rest)) = name.split_once('/') else {
+            names.insert(name, Named::File(file));
+            continue;
+        };
+        let named = names.entry(first).or_insert_with(|| Named::Directory(Vec::new()));
+        if let Named::Directory(below) = named {
+            below.push((rest, file));
+        }
+    }
+    names
 }
 
 /// A number for the whole set: names, secrets and versions.

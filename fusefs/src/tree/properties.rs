@@ -16,7 +16,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let files = || prop::collection::vec((0..3_u8, 0..3_u8, 0..3_u8), 0..4);
+    let files = || prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..4);
     prop_oneof![
         (0..2_u8, files()).prop_map(|(subtree, files)| Step::Publish { subtree, files }),
         (0..2_u8, files()).prop_map(|(subtree, files)| Step::Replace { subtree, files }),
@@ -27,7 +27,7 @@ fn step() -> impl Strategy<Value = Step> {
             version
         }),
         (0..2_u8).prop_map(|subtree| Step::Withdraw { subtree }),
-        (0..2_u8, 0..3_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| Step::Open {
+        (0..2_u8, 0..5_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| Step::Open {
             subtree,
             name,
             through_set
@@ -45,10 +45,13 @@ fn value(object: u8, version: u8) -> [u8; 2] {
     [object, version]
 }
 
+/// Some are in directories, and one is called as a directory of others is.
+const NAMES: [&str; 5] = ["one", "two", "sub/one", "sub/deep/one", "sub/deep"];
+
 fn file((name, object, version): (u8, u8, u8)) -> File {
     let bytes = value(object, version);
     File {
-        name: FileName::parse(&format!("name {name}")).unwrap(),
+        name: FileName::parse(NAMES[usize::from(name)]).unwrap(),
         uid: 0,
         gid: 0,
         mode: 0o400,
@@ -101,7 +104,9 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<H
     if through_set {
         directory = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap().attributes.ino;
     }
-    let ino = tree.lookup(directory, format!("name {name}").as_bytes()).ok()?.attributes.ino;
+    let below = |ino, part: &str| Some(tree.lookup(ino, part.as_bytes()).ok()?.attributes.ino);
+    let ino = NAMES[usize::from(name)].split('/').try_fold(directory, below);
+    let ino = ino.filter(|ino| tree.is_file(*ino))?;
     tree.open(ino).unwrap();
     let bytes = read(tree, ino).unwrap();
     let door = tree.door(ino, false).unwrap();
@@ -131,14 +136,19 @@ fn invariant_a_descriptor_reads_its_version_or_nothing_for_ever(tree: &Tree, hel
 
 fn invariant_nothing_is_kept_without_a_reason(tree: &Tree) {
     let shown: BTreeSet<Ino> =
-        tree.directories.values().flat_map(|directory| directory.listing.nodes()).collect();
+        tree.directories.values().flat_map(|directory| directory.listing.files()).collect();
     for (ino, leaf) in &tree.leaves {
         let is_current = matches!(leaf.standing, Standing::Current(_));
         assert_eq!(is_current, shown.contains(ino), "only what is shown can be opened");
         assert!(is_current || leaf.opens > 0);
     }
     assert!(shown.iter().all(|ino| tree.leaves.contains_key(ino)));
-    assert!(tree.directories.len() <= 3 * tree.subtrees.len());
+    let outermost = tree.subtrees.values().flat_map(|subtree| {
+        let sets = subtree.previous.iter().chain([&subtree.set]);
+        sets.map(|set| set.directory).chain([subtree.top])
+    });
+    let reached: BTreeSet<Ino> = tree.directories_below(outermost).into_iter().collect();
+    assert!(reached.iter().eq(tree.directories.keys()), "no directory is lost, or left over");
     let known: usize = tree.subtrees.values().map(|subtree| subtree.leaves.len()).sum();
     assert!(known <= tree.leaves.len());
 }

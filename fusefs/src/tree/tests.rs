@@ -56,6 +56,7 @@ fn a_planted_file_is_found_with_its_attributes() {
     let expected = Attributes {
         ino,
         is_directory: false,
+        subdirectories: 0,
         size: 3,
         mode: 0o440,
         uid: 7,
@@ -92,7 +93,7 @@ fn a_lookup_says_why_not() {
 fn the_root_lists_nothing_and_knows_subtrees_by_their_exact_name() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
-    assert!(tree.listing(ROOT).unwrap().0.len() == 0);
+    assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
     assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(Refusal::NoEntry));
     assert_eq!(tree.subtree_named(b""), Err(Refusal::NoEntry));
     let found = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
@@ -435,4 +436,28 @@ fn the_room_is_that_of_the_subtree() {
         assert_eq!(tree.room(ino), Room { bytes: 7, files: 2 }, "{ino:?}");
     }
     assert_eq!(tree.room(ROOT), Room { bytes: 0, files: 0 });
+}
+
+#[test]
+fn a_directory_keeps_its_node_while_its_files_change_and_goes_with_the_last_one() {
+    let mut tree = tree();
+    let files = |version| vec![file("a/b/key", "s1", version, b"x"), file("a-z", "s2", 1, b"yz")];
+    tree.publish(id(1), files(1)).unwrap();
+    let top = top(&tree, id(1));
+    let outer = at(&tree, top, "a").unwrap();
+    let inner = at(&tree, outer, "b").unwrap();
+    let first = at(&tree, inner, "key").unwrap();
+    assert_eq!(tree.attributes(outer).map(|of| of.subdirectories), Ok(1));
+    assert_eq!(at(&tree, inner, SET_DIRECTORY), Err(Refusal::NoEntry));
+    assert_eq!(tree.room(inner), Room { bytes: 3, files: 2 });
+    tree.replace(id(1), files(2)).unwrap();
+    assert_eq!(at(&tree, outer, "b"), Ok(inner));
+    assert_ne!(at(&tree, inner, "key").unwrap(), first);
+    assert_eq!(tree.versions(id(1)), "a-z 1\na/b/key 2\n");
+    let both = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
+    let refused = PublishError::FileAndDirectory { name: "a/b".to_owned() };
+    assert_eq!(tree.replace(id(1), both), Err(refused));
+    let change = tree.replace(id(1), vec![file("a", "s2", 1, b"y")]).unwrap();
+    assert!(change.attributes.contains(&inner));
+    assert_eq!(tree.attributes(inner), Err(Refusal::Stale));
 }

@@ -271,3 +271,36 @@ fn a_stopped_file_system_fails_every_mount_of_it_at_once() {
     let fault = errno(&fs::read(crate::path_in(&tree, "token")).unwrap_err());
     assert!(ended.contains(&fault), "{fault}");
 }
+
+#[test]
+fn files_in_directories_change_with_the_others_by_fuse_and_in_memory() {
+    if !can_mount() {
+        return;
+    }
+    let names = ["token", "tls/cert", "tls/private/key"];
+    let files =
+        |version: u64| names.map(|name| file(name, version, version.to_string().as_bytes()));
+    let published = Published::with(files(1).into());
+    let in_memory = fusefs::ram::RamFiles::publish(&files(1)).unwrap();
+    let trees = [&published.tree, &in_memory.tree().unwrap()];
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let sets = trees.map(|tree| rustix::fs::openat(tree, "..data", flags, Mode::empty()).unwrap());
+    let read = |tree, name| fs::read_to_string(crate::path_in(tree, name)).unwrap();
+    assert_eq!(trees.map(|tree| read(tree, "tls/private/key")), ["1", "1"]);
+    published.system.replace(published.id, files(2).into()).unwrap();
+    in_memory.replace(&files(2)).unwrap();
+    for (tree, set) in trees.into_iter().zip(&sets) {
+        assert_eq!(names.map(|name| read(tree, name)), ["2"; 3]);
+        assert_eq!(names.map(|name| read(set, name)), ["1"; 3]);
+        let listed = fs::read_dir(crate::path_in(tree, "tls")).unwrap().map(Result::unwrap);
+        let mut kinds: Vec<_> =
+            listed.map(|one| (one.file_name(), one.file_type().unwrap().is_dir())).collect();
+        kinds.sort();
+        assert_eq!(kinds, [("cert".into(), false), ("private".into(), true)]);
+    }
+    // Enough changes for the first revision to go, with its directories.
+    (3..20).for_each(|version| in_memory.replace(&files(version)).unwrap());
+    assert!(!crate::path_in(trees[1], "..1").exists());
+    in_memory.empty();
+    assert_eq!(read(trees[1], "tls/private/key"), "");
+}

@@ -186,3 +186,31 @@ fn a_task_that_finds_no_room_is_refused_in_words_and_leaves_nothing_behind() {
     daemon.end();
     node.assert_nothing_runs();
 }
+
+#[test]
+fn secrets_in_directories_are_read_and_change_together_however_they_are_delivered() {
+    let Some(node) = node() else { return };
+    let daemon = node.start_cluster();
+    node.secret("pw", b"one");
+    let script = "echo variable $PW; while :; do now=$(cd -P /run/secrets/..data && cat pw tls/a/key); \
+        [ \"$now\" = \"$old\" ] || echo reads $now $(find /run/secrets/tls/ -type f); old=$now; sleep 0.05; done";
+    let create = |name: &str, flags: &str| {
+        let line = format!("service create -d --name {name} --secret pw {flags} -- sh -c");
+        node.coffer(&line.split(' ').chain([script]).collect::<Vec<_>>()).said();
+    };
+    let kinds = ["strict", "shared", "memory"];
+    for kind in kinds {
+        create(kind, &format!("--isolation {kind} --secret source=pw,target=tls/a/key"));
+    }
+    create("variable", "--secret source=pw,target=/run/secrets/tls/a/key,env=PW");
+    node.logs_with("variable", "variable one");
+    for kind in kinds {
+        node.logs_with(kind, "reads oneone /run/secrets/tls/a/key");
+    }
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    for kind in kinds {
+        let (said, errors) = node.logs_with(kind, "reads twotwo /run/secrets/tls/a/key");
+        assert!(said.matches("reads").count() == 2 && errors.is_empty(), "{kind}: {said}{errors}");
+    }
+    daemon.end();
+}

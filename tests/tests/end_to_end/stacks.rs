@@ -128,7 +128,7 @@ fn a_stack_that_cannot_be_changes_nothing() {
              secrets: { a: { content: x } }"
                 .to_owned(),
             "",
-            "service shop_a: an absolute target",
+            "service shop_a: a command has its secrets below",
         ),
         (String::new(), "--prune", "top-level object must be a mapping"),
         ("services: {}".to_owned(), "--prune", "for that there is coffer stack rm shop"),

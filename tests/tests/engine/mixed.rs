@@ -16,11 +16,12 @@ pub(super) fn running(engine: &Engine) -> Vec<String> {
     running.filter_map(|one| one["Id"].as_str().map(str::to_owned)).collect()
 }
 
-/// What a container reads.
+/// What a container reads: one secret by its name and in a directory, and a config in a directory of its root.
 fn read(engine: &Engine, container: &str) -> String {
     let mut docker = engine.client();
     docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
-    Run::of(docker.args(["exec", container, "cat", "/run/secrets/pw"]), b"").stdout
+    let files = ["/run/secrets/pw", "/run/secrets/sub/dir/pw", "/app/conf"];
+    Run::of(docker.args(["exec", container, "cat"]).args(files), b"").stdout
 }
 
 #[test]
@@ -41,6 +42,10 @@ fn a_mixed_cluster_goes_on_while_its_managers_are_killed() {
     assert_eq!(joined.status, 200, "{joined:?}\n{}", stock.log());
     managers[0].secret("pw", b"first");
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
+    managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").said();
+    let below =
+        ["--secret", "source=pw,target=sub/dir/pw", "--config", "source=conf,target=app/conf"];
+    let create = [&create[..], &below].concat();
     let update = ["--update-parallelism", "0", "--update-monitor", "100ms"];
     let all = [&create[..], &update, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
     wait_until("the cluster knows images", || managers[0].coffer(&all.concat()).code == Some(0));
@@ -53,6 +58,7 @@ fn a_mixed_cluster_goes_on_while_its_managers_are_killed() {
         wait_until("there is another leader", || {
             by.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
         });
+        let value = format!("{value}{value}!");
         wait_until("all of them read the new value", || {
             let both = [&stock, &own].map(|engine| (engine, running(engine)));
             both.iter().all(|(engine, all)| {

@@ -118,6 +118,11 @@ fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
     wait_until("it is known who reads it", || {
         node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
+    let below = "source=db-password,target=sub/dir/pw";
+    node.coffer(&["volume", "update", "shop", "--secret-add", below]).said();
+    wait_until("it has a directory, too", || {
+        shell("docker exec $(docker ps -q) cat /run/secrets/sub/dir/pw").stdout == "two"
+    });
     let used = node.coffer(&["volume", "rm", "shop"]);
     assert!(used.stderr.contains("volume shop is in use by"), "{used:?}");
     // Memory and mount are the kernel's.

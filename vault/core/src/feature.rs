@@ -56,6 +56,9 @@ pub const SILENT_ENGINES: Level = Level(8);
 /// Since when the cluster has settings, and its version stays through the phases of a rotation of the root.
 pub const SETTINGS: Level = Level(13);
 
+/// Since when secrets and configs may be in directories below `/run/secrets` and `/run/configs`.
+pub const SUBDIRECTORIES: Level = Level(13);
+
 /// Since when what is root's is judged where a command is applied, and nodes' host names are confirmed.
 pub const RIGHTS: Level = Level(8);
 

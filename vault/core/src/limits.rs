@@ -124,6 +124,8 @@ pub const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const PAGE_MAX: usize = 1_000;
 /// A file's name below `/run/secrets`: the file system's own limit.
 pub const TARGET_BYTES_MAX: usize = 255;
+/// Directories that such a file may be in, one inside the other. Each is a node of its own, three times for each task.
+pub const TARGET_DEPTH_MAX: usize = 8;
 /// How deep a template may be nested. Each level takes some of the stack.
 pub const TEMPLATE_DEPTH_MAX: usize = 100;
 /// Bytes that filling in all templates of one task may move: part of a second, and sixty times the largest config.

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::limits::{NAME_BYTES_MAX, SERVICE_NAME_BYTES_MAX, TARGET_BYTES_MAX};
+use crate::limits::{NAME_BYTES_MAX, SERVICE_NAME_BYTES_MAX, TARGET_BYTES_MAX, TARGET_DEPTH_MAX};
 
 /// Why text is no name. The texts are Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +116,7 @@ pub trait Named {
     fn folded(&self) -> Folded;
 }
 
-/// The name of a file below `/run/secrets`.
+/// Where a task finds a file: a path below `/run/secrets`, or an absolute one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target(Box<str>);
 
@@ -127,19 +127,23 @@ pub enum TargetError {
     #[error("malformed file secret reference, invalid target file name provided")]
     Missing,
     #[error(
-        "an absolute target is for containers; this runner has files below /run/secrets and /run/configs only"
+        "a command has its secrets below /run/secrets and its configs below /run/configs: a target elsewhere is for containers"
     )]
     Absolute,
     #[error(
-        "a target is a file name or an absolute path: no control character, no part that is '.' or starts with '..'"
+        "a target is a file name or a path: no control character, no part that is empty, is '.' or starts with '..'"
     )]
     NotAFileName,
     #[error("a target has at most 255 bytes")]
     TooLong,
+    #[error(
+        "a target is in {TARGET_DEPTH_MAX} directories at most, below /run/secrets or /run/configs"
+    )]
+    TooDeep,
 }
 
 impl Target {
-    /// Takes a plain file name, or an absolute path: those are for containers.
+    /// Takes a file name or a path that has one spelling, and stays clear of the names that begin with `..`.
     pub fn parse(text: &str) -> Result<Self, TargetError> {
         if text.is_empty() {
             return Err(TargetError::Missing);
@@ -149,14 +153,13 @@ impl Target {
         }
         let is_hidden = |part: &str| part.is_empty() || part == "." || part.starts_with("..");
         let is_path = text.strip_prefix('/').unwrap_or(text).split('/').any(is_hidden);
-        let is_relative_path = !text.starts_with('/') && text.contains('/');
-        if is_path || is_relative_path || text.chars().any(char::is_control) {
+        if is_path || text.chars().any(char::is_control) {
             return Err(TargetError::NotAFileName);
         }
         Ok(Self(text.into()))
     }
 
-    /// Whether it is a path, which containers alone have.
+    /// Whether it begins at the root.
     pub fn is_absolute(&self) -> bool {
         self.0.starts_with('/')
     }
@@ -308,7 +311,10 @@ mod tests {
             ("../../etc/passwd", Err(TargetError::NotAFileName)),
             ("..data", Err(TargetError::NotAFileName)),
             (".", Err(TargetError::NotAFileName)),
-            ("a/b", Err(TargetError::NotAFileName)),
+            ("a/b", Ok(())),
+            ("a/", Err(TargetError::NotAFileName)),
+            ("a/../b", Err(TargetError::NotAFileName)),
+            ("a/..data/b", Err(TargetError::NotAFileName)),
             ("a\0", Err(TargetError::NotAFileName)),
             ("a\n", Err(TargetError::NotAFileName)),
         ] {

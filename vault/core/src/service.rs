@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, VARIABLES};
+use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, SUBDIRECTORIES, VARIABLES};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
     COMMAND_BYTES_MAX, GRANTS_MAX, REPLICAS_MAX, SERVICE_ENTRIES_MAX, SERVICE_TIME_NS_MAX,
 };
-use crate::name::{Folded, Named, SecretName, ServiceName, Target, TargetError};
+use crate::name::{Folded, Named, SecretName, ServiceName};
 use crate::node::Node;
 use crate::template::{Template, TemplateError};
 use crate::versioned::{Class, Meta};
@@ -22,6 +22,7 @@ mod placement;
 mod restart;
 mod signal;
 mod start;
+mod target;
 mod task;
 mod unnamed;
 mod update;
@@ -39,6 +40,7 @@ pub use placement::{Attribute, Constraint, Placement, PlacementError, Preference
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
 pub use start::Start;
+pub use target::PlaceError;
 pub use task::{
     Delivery, Follow, GivenFile, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RunAs,
     SecretUpdate, Stop, TaskSpec, TaskSpecError, Workdir,
@@ -71,7 +73,7 @@ pub enum SpecError {
     )]
     CommandMissing,
     #[error(transparent)]
-    Target(#[from] TargetError),
+    Place(#[from] PlaceError),
     #[error("--isolation strict is for commands: whom a container runs as, only its image knows")]
     StrictImage,
     #[error(transparent)]
@@ -91,7 +93,7 @@ pub enum SpecError {
     )]
     LinkIntoMount { class: Class, name: SecretName, path: String },
     #[error(
-        "{path} cannot be a place for {class} {name}: what is in /run/{class}s stands there by its name alone, and nothing else does"
+        "{path} cannot be a place for {class} {name}: /run/secrets is for secrets and /run/configs for configs, each by just this path"
     )]
     LinkAmongFiles { class: Class, name: SecretName, path: String },
     #[error("command and environment have {bytes} bytes, at most {COMMAND_BYTES_MAX} are kept")]
@@ -106,9 +108,6 @@ pub enum SpecError {
     GrantsTooMany { count: usize },
     #[error("{asked} replicas asked for, at most {REPLICAS_MAX} are run")]
     ReplicasTooMany { asked: u64 },
-    /// Swarm's text.
-    #[error("{class} references '{first}' and '{second}' have a conflicting target: '{target}'")]
-    TargetTwice { class: Class, first: SecretName, second: SecretName, target: Target },
     #[error("{what} is {secs} s, and {} s at most are taken", SERVICE_TIME_NS_MAX / 1_000_000_000)]
     TimeTooLong { what: &'static str, secs: u64 },
     #[error("a health check needs a command: --health-cmd COMMAND")]
@@ -247,6 +246,9 @@ impl ServiceSpec {
 impl TaskSpec {
     /// What a node must know to run such tasks. A newer part that it did not know would be passed over.
     pub fn level(&self) -> Level {
+        if self.has_paths() {
+            return SUBDIRECTORIES;
+        }
         let is_template = |text: &str| text.contains("{{");
         if let Some(image) = &self.image {
             let later =
@@ -313,10 +315,6 @@ impl TaskSpec {
         self.grants.iter().try_for_each(Grant::refuse_unfit)?;
         self.refuse_variables()?;
         self.health.as_ref().map_or(Ok(()), Health::refuse_unfit)?;
-        let is_elsewhere = self.files().any(|grant| grant.target.is_absolute());
-        if is_elsewhere && self.image.is_none() {
-            return Err(TargetError::Absolute.into());
-        }
         ContainerOptions::limited(self.limits).refuse_unfit()?;
         if let Some(image) = &self.image {
             if self.limits != Limits::default() {
@@ -326,7 +324,7 @@ impl TaskSpec {
             self.refuse_links(&image.options)?;
         }
         self.refuse_registries()?;
-        self.refuse_equal_targets()
+        Ok(self.refuse_targets()?)
     }
 
     /// The engine cannot put a link into what nobody can write to; and it puts one into what is mounted there as well, which
@@ -363,23 +361,6 @@ impl TaskSpec {
     /// What its tasks read.
     fn files(&self) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(|grant| grant.is_file())
-    }
-
-    fn refuse_equal_targets(&self) -> Result<(), SpecError> {
-        let mut by_target = BTreeMap::new();
-        for grant in self.files() {
-            let (class, target) = (grant.class, &grant.target);
-            if let Some(first) = by_target.insert((class.is_secret(), target), &grant.name) {
-                let (first, second) = (first.clone(), grant.name.clone());
-                return Err(SpecError::TargetTwice {
-                    class,
-                    first,
-                    second,
-                    target: target.clone(),
-                });
-            }
-        }
-        Ok(())
     }
 }
 

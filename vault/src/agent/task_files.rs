@@ -84,17 +84,10 @@ pub(super) fn files(
     Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
 }
 
-/// What a grant's file is called in its directory. Behind an absolute path is a link to it.
+/// What a grant's file is called in its directory. Where its target is elsewhere, there is a link to it.
 fn file_name(position: usize, grant: &Grant) -> String {
-    let target = grant.target.as_str();
-    if !grant.target.is_absolute() {
-        return target.to_owned();
-    }
-    let below = target.strip_prefix(directory(grant.class)).and_then(|path| path.strip_prefix('/'));
-    match (below, target.rsplit('/').next()) {
-        (Some(name), _) if !name.contains('/') => name.to_owned(),
-        (_, last) => format!("{position}-{}", last.unwrap_or_default()),
-    }
+    let last = grant.target.as_str().rsplit('/').next().unwrap_or_default();
+    grant.name_in_directory().map_or_else(|| format!("{position}-{last}"), str::to_owned)
 }
 
 fn directory(class: Class) -> &'static str {
@@ -160,15 +153,19 @@ mod tests {
             grant(Class::Config, "app.toml"),
             grant(Class::Config, "/etc/nginx/nginx.conf"),
             grant(Class::Config, "/run/configs/plain"),
+            grant(Class::Secret, "/run/secrets/tls/key"),
+            grant(Class::Config, "etc/b"),
         ];
         let spec = TaskSpec { grants, ..TaskSpec::default() };
         let names = spec.grants.iter().enumerate().map(|(at, grant)| file_name(at, grant));
-        let expected = ["pw", "key", "2-key", "app.toml", "4-nginx.conf", "plain"];
+        let expected =
+            ["pw", "key", "2-key", "app.toml", "4-nginx.conf", "plain", "tls/key", "etc/b"];
         assert_eq!(names.collect::<Vec<_>>(), expected);
         let expected = [
             ("/etc/ssl/key", "/run/secrets/2-key"),
             ("/app.toml", "/run/configs/app.toml"),
             ("/etc/nginx/nginx.conf", "/run/configs/4-nginx.conf"),
+            ("/etc/b", "/run/configs/etc/b"),
         ];
         let expected = expected.map(|(path, file)| (path.to_owned(), file.to_owned()));
         assert_eq!(links(&spec), expected);

@@ -219,8 +219,7 @@ impl Job {
     fn variables(&self) -> Vec<SecretVariable> {
         let variable = |grant: &Grant| {
             let name = grant.variable.as_ref()?.to_string();
-            // Of a command no target is a path.
-            let (secret, file) = (grant.name.to_string(), grant.target.to_string());
+            let (secret, file) = (grant.name.to_string(), grant.name_in_directory()?.to_owned());
             Some(SecretVariable { name, secret, file })
         };
         self.spec.grants.iter().filter_map(variable).collect()

@@ -182,7 +182,7 @@ fn variable(entry: &str) -> Option<(&str, &str)> {
 }
 
 fn is_whole(SecretVariable { name, secret: _, file }: &SecretVariable) -> bool {
-    let is_file = Path::new(file).file_name().is_some_and(|last| last == file.as_str());
+    let is_file = file.split('/').all(|part| !matches!(part, "" | "." | ".."));
     is_file && !file.contains('\0') && !name.is_empty() && !name.contains(['=', '\0'])
 }
 

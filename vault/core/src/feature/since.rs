@@ -136,6 +136,7 @@ fn of_spec(spec: &ServiceSpec) -> Level {
     let (command, env, grants) = (command.clone(), env.clone(), grants.clone());
     let first = TaskSpec { command, env, grants, ..TaskSpec::default() };
     let is_first = **task == first
+        && task.level() == Level::FIRST
         && task.grants.iter().all(|grant| grant.class.is_secret() && grant.variable.is_none())
         && !is_global
         && *placement == Placement::default()

@@ -140,18 +140,6 @@ impl Grant {
     pub fn is_file(&self) -> bool {
         self.purpose == Purpose::File
     }
-
-    /// Where a container has a link to it, if it looks for it elsewhere than in the two directories: configs are in its root if
-    /// nothing else is said, as in Docker.
-    pub fn link(&self) -> Option<String> {
-        let target = self.target.as_str();
-        if !self.target.is_absolute() {
-            return Some(format!("/{target}")).filter(|_| !self.class.is_secret());
-        }
-        let name = target.strip_prefix(&format!("/run/{}s/", self.class));
-        let is_there = name.is_some_and(|name| !name.contains('/'));
-        Some(target.to_owned()).filter(|_| !is_there)
-    }
 }
 
 /// Everything that makes a task what it is: if it changes, tasks are replaced.

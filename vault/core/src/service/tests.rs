@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::id::ObjectId;
+use crate::name::{Target, TargetError};
 use crate::versioned::{Class, VersionLabel, VersionRef};
 
 pub(crate) fn spec(name: &str) -> ServiceSpec {
@@ -108,7 +109,7 @@ fn a_link_into_what_is_mounted_or_read_only_is_refused() {
         (config, "/run/configs/a", "/etc", true, Ok(())),
         (config, "a", "/etc", true, read_only),
         (secret, "/var/run/secrets/a", "/etc", false, among(secret, "/var/run/secrets/a")),
-        (secret, "/run/secrets/a/b", "/etc", false, among(secret, "/run/secrets/a/b")),
+        (secret, "/run/secrets/a/b", "/etc", false, Ok(())),
         (config, "/run/secrets/a", "/etc", false, among(config, "/run/secrets/a")),
     ] {
         let unfit = spec(class, target, mount, is_read_only).task.refuse_unfit();
@@ -130,7 +131,10 @@ fn specifications_out_of_bounds_are_refused() {
     for (changed, expected) in [
         (command(&[]), SpecError::CommandMissing),
         (command(&[""]), SpecError::CommandMissing),
-        (granting("web", vec![grant(id, "a", "/etc/a")]), TargetError::Absolute.into()),
+        (
+            granting("web", vec![grant(id, "a", "/etc/a")]),
+            PlaceError::from(TargetError::Absolute).into(),
+        ),
         (with(image(), |task| task.delivery = Delivery::Strict), SpecError::StrictImage),
         (command(&["a\0"]), SpecError::Nul),
         (
@@ -167,12 +171,12 @@ fn specifications_out_of_bounds_are_refused() {
         ),
         (
             granting("web", twice),
-            SpecError::TargetTwice {
+            SpecError::Place(PlaceError::Twice {
                 class: Class::Secret,
                 first: SecretName::parse("a").unwrap(),
                 second: SecretName::parse("b").unwrap(),
                 target: Target::parse("x").unwrap(),
-            },
+            }),
         ),
     ] {
         assert_eq!(changed.checked(), Err(expected));

@@ -75,6 +75,7 @@ fn a_secret_for_the_environment_has_a_name_there_and_a_file_of_its_own() {
         ("DB", "../pw"),
         ("DB", "/etc/passwd"),
         ("DB", "pw/"),
+        ("DB", "a/../../pw"),
         ("DB", "pw\0"),
     ] {
         let variables = vec![secret("OK", "..pw"), secret(name, file)];

@@ -74,6 +74,14 @@ fn variable_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
+/// A secret in a directory, which came with feature level 13.
+fn directory_spec() -> ServiceSpec {
+    let spec = spec();
+    let target = Target::parse("tls/key").unwrap();
+    let grants = vec![Grant { target, ..spec.task.grants[0].clone() }];
+    ServiceSpec { task: Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) }), ..spec }
+}
+
 /// A container, which came with feature level 7.
 fn image_spec() -> ServiceSpec {
     let spec = spec();
@@ -149,6 +157,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("create-service-whole", Action::CreateService(service, Box::new(whole_spec()))),
         ("create-service-newest", Action::CreateService(service, Box::new(newest_spec()))),
         ("create-service-variable", Action::CreateService(service, Box::new(variable_spec()))),
+        ("create-service-directories", Action::CreateService(service, Box::new(directory_spec()))),
         ("create-service-image", Action::CreateService(service, Box::new(image_spec()))),
         ("create-service-setup", Action::CreateService(service, Box::new(spec_with_options()))),
         ("change-tasks-beside", Action::ChangeTasks(turns)),

@@ -1,0 +1,140 @@
+//! Where a task finds what it was granted, and which targets do not go together.
+
+use std::collections::BTreeMap;
+
+use super::task::{Grant, TaskSpec};
+use crate::limits::TARGET_DEPTH_MAX;
+use crate::name::{SecretName, Target, TargetError};
+use crate::versioned::Class;
+
+/// Why files cannot be where they are to be.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlaceError {
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    /// Swarm's text.
+    #[error("{class} references '{first}' and '{second}' have a conflicting target: '{target}'")]
+    Twice { class: Class, first: SecretName, second: SecretName, target: Target },
+    #[error(
+        "{path} cannot be both the file of {file} and a directory for {inside}: change one of the targets"
+    )]
+    FileAndDirectory { path: String, file: SecretName, inside: SecretName },
+}
+
+impl Grant {
+    /// Its path below `/run/secrets` or `/run/configs`, if that is where its target is.
+    pub fn name_in_directory(&self) -> Option<&str> {
+        let target = self.target.as_str();
+        let directory = if self.class.is_secret() { "/run/secrets/" } else { "/run/configs/" };
+        if self.target.is_absolute() { target.strip_prefix(directory) } else { Some(target) }
+    }
+
+    /// Where a container has a link to it, if it looks for it elsewhere than in the two directories: configs are in its root if
+    /// nothing else is said, as in Docker.
+    pub fn link(&self) -> Option<String> {
+        if self.target.is_absolute() {
+            self.name_in_directory().is_none().then(|| self.target.to_string())
+        } else {
+            (!self.class.is_secret()).then(|| format!("/{}", self.target))
+        }
+    }
+}
+
+impl TaskSpec {
+    /// Whether a target says what the first versions did not take: a directory among its files, or of a command the whole path.
+    pub(super) fn has_paths(&self) -> bool {
+        let is_path = |grant: &Grant| {
+            grant.name_in_directory().is_some_and(|name| name.contains('/'))
+                || (self.image.is_none() && grant.target.is_absolute())
+        };
+        self.grants.iter().any(is_path)
+    }
+
+    /// Each file has a place of its own, which its task can have.
+    pub(super) fn refuse_targets(&self) -> Result<(), PlaceError> {
+        let mut places: BTreeMap<String, &Grant> = BTreeMap::new();
+        for grant in self.grants.iter().filter(|grant| grant.is_file()) {
+            let name = grant.name_in_directory();
+            if name.is_none() && self.image.is_none() {
+                return Err(TargetError::Absolute.into());
+            }
+            if name.is_some_and(|name| name.matches('/').count() > TARGET_DEPTH_MAX) {
+                return Err(TargetError::TooDeep.into());
+            }
+            let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
+            for path in file.into_iter().chain(grant.link().filter(|_| self.image.is_some())) {
+                let Some(first) = places.insert(path, grant) else { continue };
+                let (first, second) = (first.name.clone(), grant.name.clone());
+                let (class, target) = (grant.class, grant.target.clone());
+                return Err(PlaceError::Twice { class, first, second, target });
+            }
+        }
+        for (path, inside) in &places {
+            let mut directories = path.match_indices('/').filter_map(|(at, _)| path.get(..at));
+            if let Some((path, file)) = directories.find_map(|one| places.get_key_value(one)) {
+                let (file, inside) = (file.name.clone(), inside.name.clone());
+                return Err(PlaceError::FileAndDirectory { path: path.clone(), file, inside });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Action;
+    use crate::feature::{SUBDIRECTORIES, since};
+    use crate::id::{ObjectId, ServiceId};
+    use crate::service::ServiceSpec;
+    use crate::service::tests::{grant, image, spec, with};
+
+    /// Targets of secrets; those of configs begin with `config:`.
+    fn targeting(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
+        let one = |target: &&str| {
+            let config = target.strip_prefix("config:");
+            let class = if config.is_some() { Class::Config } else { Class::Secret };
+            Grant { class, ..grant(ObjectId::from_entropy([1; 17]), "a", config.unwrap_or(target)) }
+        };
+        with(spec, |task| task.grants = targets.iter().map(one).collect())
+    }
+
+    #[test]
+    fn each_file_has_a_place_of_its_own() {
+        let (deepest, too_deep) = ("d/".repeat(8) + "x", "d/".repeat(9) + "x");
+        for (has_image, targets, expected) in [
+            (false, &["a/b", "a/c/d", "/run/secrets/a/e", "a-b", "config:a"][..], ""),
+            (false, &[deepest.as_str()], ""),
+            (false, &[too_deep.as_str()], "a target is in 8 directories at most"),
+            (false, &["/run/configs/a"], "a command has its secrets below"),
+            (false, &["a/b", "/run/secrets/a/b"], "secret references 'a' and 'a' have a conf"),
+            (false, &["a/b/c", "a-b", "a"], "/run/secrets/a cannot be both the file"),
+            (true, &["config:etc/a", "/etc/a"], "secret references 'a' and 'a' have a conf"),
+            (true, &["config:etc/a/b", "/etc/a"], "/etc/a cannot be both the file"),
+        ] {
+            let spec = targeting(if has_image { image() } else { spec("web") }, targets);
+            let said = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
+            let is_so = said.starts_with(expected) && said.is_empty() == expected.is_empty();
+            assert!(is_so, "{targets:?}: {said}");
+        }
+    }
+
+    #[test]
+    fn directories_need_managers_and_nodes_that_know_of_them() {
+        for (has_image, target, is_new) in [
+            (false, "a", false),
+            (false, "a/b", true),
+            (false, "/run/secrets/a", true),
+            (true, "/run/secrets/a", false),
+            (true, "/etc/a/b", false),
+            (true, "/run/secrets/a/b", true),
+            (true, "config:a/b", true),
+        ] {
+            let spec = targeting(if has_image { image() } else { spec("web") }, &[target]);
+            let of_nodes = spec.task.level();
+            let create = Action::CreateService(ServiceId::from_entropy([2; 17]), Box::new(spec));
+            let needs = [of_nodes, since(&create)].map(|level| level == SUBDIRECTORIES);
+            assert_eq!(needs, [is_new; 2], "{target}");
+        }
+    }
+}
