@@ -117,6 +117,9 @@ pub struct TaskEnd {
     /// It was killed for want of memory.
     #[prost(bool, tag = "3")]
     pub is_out_of_memory: bool,
+    /// At its own limit, and not at one above it.
+    #[prost(bool, tag = "4")]
+    pub is_at_own_limit: bool,
     #[prost(oneof = "task_end::End", tags = "1, 2")]
     pub end: ::core::option::Option<task_end::End>,
 }

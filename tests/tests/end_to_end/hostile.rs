@@ -140,9 +140,14 @@ fn a_fork_bomb_and_a_task_that_takes_all_memory_harm_neither_a_neighbour_nor_the
     start_once(&node, "bomb", "--limit-pids 20", &["python3", "-c", bomb]);
     node.logs_with("bomb", "full");
     let hog = |mib| format!("all = [b'x' * (1 << 20) for _ in range({mib})]");
-    for (name, flags, mib) in [("bounded", "--limit-memory 32m", 100), ("unbounded", "", 1_000)] {
+    for (name, flags, mib, limit) in [
+        ("bounded", "--limit-memory 32m", 100, "its --limit-memory"),
+        ("generous", "--limit-memory 2g", 1_000, "--tasks-memory"),
+        ("unbounded", "", 1_000, "--tasks-memory"),
+    ] {
         start_once(&node, name, flags, &["python3", "-c", &hog(mib)]);
-        assert!(error_of(&node, name).contains("out of memory"), "{name}");
+        let error = error_of(&node, name);
+        assert!(error.contains("out of memory") && error.contains(limit), "{name}: {error}");
     }
 
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"after").said();

@@ -484,8 +484,12 @@ fn ending(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
         TaskExit::Signalled(signal) => {
             (Some(format!("task: ended by signal {signal}")), Some(128 + signal))
         }
-        TaskExit::OutOfMemory => {
-            let text = "task: out of memory: it reached its --limit-memory, or all tasks of its node reached cofferd's --tasks-memory";
+        TaskExit::OutOfMemory { is_at_own_limit } => {
+            let text = if *is_at_own_limit {
+                "task: out of memory: it reached its --limit-memory"
+            } else {
+                "task: out of memory: all tasks of its node together reached cofferd's --tasks-memory, or the machine had none left"
+            };
             (Some(text.to_owned()), Some(137))
         }
         TaskExit::Lost(reason) => (Some(format!("task: lost: {reason}")), None),

@@ -74,7 +74,9 @@ pub(super) enum TaskEnd {
     Exited(i32),
     Signalled(i32),
     /// The kernel killed it, or what its shell waited for.
-    OutOfMemory,
+    OutOfMemory {
+        is_at_own_limit: bool,
+    },
 }
 
 impl Request {
@@ -129,15 +131,20 @@ impl TaskEnd {
         let end = match self {
             Self::Exited(code) => End::Exited(code),
             Self::Signalled(signal) => End::Signalled(signal),
-            Self::OutOfMemory => End::Signalled(libc::SIGKILL),
+            Self::OutOfMemory { .. } => End::Signalled(libc::SIGKILL),
         };
-        wire::TaskEnd { end: Some(end), is_out_of_memory: self == Self::OutOfMemory }
+        wire::TaskEnd {
+            end: Some(end),
+            is_out_of_memory: matches!(self, Self::OutOfMemory { .. }),
+            is_at_own_limit: self == Self::OutOfMemory { is_at_own_limit: true },
+        }
     }
 
     fn of(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
-        let wire::TaskEnd { end, is_out_of_memory } = message.ok_or(DecodeError)?;
+        let wire::TaskEnd { end, is_out_of_memory, is_at_own_limit } =
+            message.ok_or(DecodeError)?;
         match end.ok_or(DecodeError)? {
-            _ if is_out_of_memory => Ok(Self::OutOfMemory),
+            _ if is_out_of_memory => Ok(Self::OutOfMemory { is_at_own_limit }),
             End::Exited(code) => Ok(Self::Exited(code)),
             End::Signalled(signal) => Ok(Self::Signalled(signal)),
         }

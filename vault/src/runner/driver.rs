@@ -129,7 +129,9 @@ impl Driver {
         match end {
             Ok(TaskEnd::Exited(code)) => TaskExit::Exited(code),
             Ok(TaskEnd::Signalled(signal)) => TaskExit::Signalled(signal),
-            Ok(TaskEnd::OutOfMemory) => TaskExit::OutOfMemory,
+            Ok(TaskEnd::OutOfMemory { is_at_own_limit }) => {
+                TaskExit::OutOfMemory { is_at_own_limit }
+            }
             Err(reason) => TaskExit::Lost(reason),
         }
     }

@@ -242,7 +242,7 @@ impl Prober {
             return Ok(match end.ok_or(StopError::Ended)? {
                 TaskEnd::Exited(code) => Probed::Exited(code),
                 TaskEnd::Signalled(signal) => Probed::Signalled(signal),
-                TaskEnd::OutOfMemory => Probed::Signalled(libc::SIGKILL),
+                TaskEnd::OutOfMemory { .. } => Probed::Signalled(libc::SIGKILL),
             });
         }
         self.ask(Request::EndProbe).await?;

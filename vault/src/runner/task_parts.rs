@@ -23,7 +23,9 @@ pub enum TaskExit {
     Exited(i32),
     Signalled(i32),
     /// The kernel killed it at its own limit, or at that of all tasks.
-    OutOfMemory,
+    OutOfMemory {
+        is_at_own_limit: bool,
+    },
     /// Its helper died or failed first; the task died with it, and its own end is not known.
     Lost(String),
 }

@@ -107,8 +107,21 @@ impl Group {
     /// Whether the kernel killed a process of it for want of memory.
     pub(in crate::runner) fn ran_out_of_memory(&self) -> bool {
         let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
+        self.has_counted(file, "oom_kill ")
+    }
+
+    /// Whether its own limit on memory stood in its way. Version 1 also counts the times when caches could give way.
+    pub(in crate::runner) fn reached_own_memory_limit(&self) -> bool {
+        if self.is_v2 {
+            self.has_counted("memory.events", "oom ")
+        } else {
+            self.has_counted("memory.failcnt", "")
+        }
+    }
+
+    fn has_counted(&self, file: &str, prefix: &str) -> bool {
         let counts = fs::read_to_string(self.path.join(file)).unwrap_or_default();
-        counts.lines().any(|line| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0"))
+        counts.lines().any(|line| line.strip_prefix(prefix).is_some_and(|count| count != "0"))
     }
 
     /// The kernel removes no group that is in use.

@@ -199,7 +199,7 @@ impl<'a> Nurse<'a> {
         let code = match end {
             TaskEnd::Exited(code) => code,
             TaskEnd::Signalled(signal) => signal.saturating_add(128),
-            TaskEnd::OutOfMemory => TaskEnd::KILLED_CODE,
+            TaskEnd::OutOfMemory { .. } => TaskEnd::KILLED_CODE,
         };
         ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
     }

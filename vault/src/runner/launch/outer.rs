@@ -30,11 +30,12 @@ pub(super) fn run() -> ExitCode {
         let made = groups.iter().try_for_each(Group::make).map_err(Failure::from);
         let end = made.and_then(|()| Helper::begin(begin, output)?.watch());
         let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
+        let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
         groups.iter().for_each(Group::remove);
         relay.finish();
         match end? {
             Some(end) if end.is_killed() && is_out_of_memory => {
-                report(&Report::Ended(TaskEnd::OutOfMemory), &[])
+                report(&Report::Ended(TaskEnd::OutOfMemory { is_at_own_limit }), &[])
             }
             Some(end) => report(&Report::Ended(end), &[]),
             None => Ok(()),
