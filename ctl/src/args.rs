@@ -91,7 +91,6 @@ pub(crate) use refused::NO_TICKETS;
 pub(crate) use root::RootArgs;
 pub(crate) use service::CreateServiceArgs;
 pub(crate) use service::LogsArgs;
-pub(crate) use service::Mode;
 pub(crate) use service::RunArgs;
 pub(crate) use service::ServiceCommand;
 pub(crate) use service::UpdateServiceArgs;

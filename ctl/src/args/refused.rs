@@ -29,7 +29,6 @@ const REFUSED: Refusals = &[
     (&["tty"], "a task has no terminal; what it writes is shown by coffer service logs"),
     (&["memory-swap", "memory-swappiness"], LIMIT),
     (&["generic-resource", "generic-resource-add", "generic-resource-rm"], LIMIT),
-    (&["max-concurrent"], "run all tasks at one time: --replicas N --restart-condition none"),
 ];
 
 /// Says no, whatever the flag's value is.

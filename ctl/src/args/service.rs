@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::Subcommand;
-use clap::ValueEnum;
+use vault_core::service::Mode;
 
 use super::FilterArgs;
 use super::FormError;
@@ -19,6 +19,7 @@ use super::moment;
 use super::moment::Moment;
 use super::parse_label;
 use super::settings::SettingArgs;
+use super::word::explained;
 use super::words;
 use super::words::Words;
 use crate::environment;
@@ -105,6 +106,13 @@ pub(crate) enum ServiceCommand {
     Logs(LogsArgs),
 }
 
+const MODES: &[&str] = &[
+    "As many tasks as --replicas, restarted when they end",
+    "One task on each node, restarted when it ends",
+    "As many tasks as --replicas, each until it has completed",
+    "One task on each node, until it has completed",
+];
+
 /// Not a comment of the field: the brackets would be links there.
 const SECRET_HELP: &str = "Secret for the tasks: its name, or source=NAME[,target=PATH][,uid=U][,gid=G][,mode=0444]; \
      NAME@VERSION pins a version by its number, or follows another label. With ,env=VARIABLE a command finds it in its \
@@ -120,8 +128,8 @@ pub(crate) struct CreateServiceArgs {
     /// Config for the tasks, below /run/configs; written as a secret is
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
-    /// replicated, or global: one task on each node [default: replicated]
-    #[arg(long, value_name = "MODE")]
+    /// How many tasks there are, and whether they are meant to end [default: replicated]
+    #[arg(long, value_name = "MODE", value_parser = explained::<Mode>(MODES))]
     pub(crate) mode: Option<Mode>,
     /// Where tasks may run, as in node.labels.disk==ssd or node.role!=manager
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
@@ -211,13 +219,6 @@ pub(crate) struct RunArgs {
     /// The command
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) command: Vec<String>,
-}
-
-/// How many tasks a service has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Mode {
-    Replicated,
-    Global,
 }
 
 /// Whether a command waits until a service is what it was told to be.

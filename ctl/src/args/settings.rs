@@ -37,9 +37,12 @@ const DELIVERIES: &[&str] = &[
 /// What can be said of a service when it is made, and later.
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingArgs {
-    /// Number of tasks [default: 1]
+    /// Number of tasks; of a job, how many must complete [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u64>,
+    /// Tasks of a replicated job that run at once; 0 for all [default: 0]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_concurrent: Option<u64>,
     /// Maximum number of tasks on one node; 0 for no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
@@ -172,6 +175,7 @@ fn put_parsed<T, E>(
 impl SettingArgs {
     pub(crate) fn apply(self, spec: &mut ServiceSpec) -> Result<(), SpecError> {
         put(&mut spec.replicas, self.replicas);
+        put(&mut spec.max_concurrent, self.max_concurrent);
         put(&mut spec.placement.max_per_node, self.replicas_max_per_node);
         put(&mut spec.restart.condition, self.restart_condition);
         put(&mut spec.restart.delay_ns, self.restart_delay);

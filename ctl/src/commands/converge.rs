@@ -48,6 +48,10 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
         if let Some(paused) = paused(&service) {
             return Err(paused.into());
         }
+        if let Some(end) = job_end(&service) {
+            end?;
+            return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
+        }
         since = progress.is_complete.then(|| since.unwrap_or_else(Instant::now));
         let stable_at = since.and_then(|since| since.checked_add(watched_for(&service)));
         (service, tasks) = match stable_at {
@@ -68,6 +72,16 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     } else {
         Ok(out::line(format_args!("verify: Service {service_id} converged"))?)
     }
+}
+
+/// How a job ended, once no task of it is left to run. One that no node takes has not.
+fn job_end(service: &Service) -> Option<Result<(), ServiceError>> {
+    let (job, wanted) = (service.job?, service.desired_tasks);
+    if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
+        return None;
+    }
+    let (name, failed) = (service.spec.name.to_string(), job.failed);
+    Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted }) })
 }
 
 /// As long as the service's own rules watch a new task.
@@ -120,7 +134,8 @@ impl Progress {
         };
         let up: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::place).collect();
         let up = u64::try_from(up.len()).unwrap_or(u64::MAX).min(wanted);
-        self.is_complete = up == wanted;
+        let up = service.job.map_or(up, |job| job.completed);
+        self.is_complete = up == wanted && service.job.is_none();
         // Whoever waits for a node is told that he does.
         let obstacle = if self.is_complete { "" } else { &service.obstacle };
         if self.obstacle != *obstacle {
@@ -130,7 +145,8 @@ impl Progress {
         if self.counted.replace((up, wanted)) == Some((up, wanted)) {
             return lines;
         }
-        lines.push(format!("overall progress: {up} out of {wanted} tasks"));
+        let how = if service.job.is_some() { " completed" } else { "" };
+        lines.push(format!("overall progress: {up} out of {wanted} tasks{how}"));
         if self.is_complete {
             // Whole seconds, and never none.
             let secs = watched_for(service).as_millis().div_ceil(1_000);
@@ -151,7 +167,8 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
 
 /// Whoever was told to end has not failed, whatever the exit code.
 fn is_failure(task: &Task) -> bool {
-    let ended_itself = task.state != TaskState::Shutdown && task.exit_code.is_some();
+    let is_done = (task.state, task.desired) == (TaskState::Complete, TaskState::Complete);
+    let ended_itself = task.state != TaskState::Shutdown && !is_done && task.exit_code.is_some();
     task.state.has_ended() && (!task.error.is_empty() || ended_itself)
 }
 
@@ -209,6 +226,7 @@ mod tests {
             running_tasks: 0,
             desired_tasks,
             obstacle: String::new(),
+            job: None,
         }
     }
 

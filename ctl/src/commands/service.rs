@@ -7,6 +7,7 @@ mod pretty;
 use service_spec::Service;
 use service_spec::docker;
 use vault_core::service::ServiceSpec;
+use vault_core::service::Word;
 
 use crate::args::FilterArgs;
 use crate::args::ListArgs;
@@ -76,7 +77,7 @@ pub(crate) fn show(
     services.retain(|service| {
         filters.admits("id", |id| service.id.starts_with(id))
             && filters.admits("name", |name| service.spec.name.as_str().starts_with(name))
-            && filters.admits("mode", |mode| mode == mode_of(&service.spec))
+            && filters.admits("mode", |mode| mode == service.spec.mode.word())
             && filters.admits_labels("label", service.spec.labels.as_map())
     });
     let rows = services.iter().map(row).collect();
@@ -84,21 +85,25 @@ pub(crate) fn show(
 }
 
 fn row(service: &Service) -> Row {
-    let (started, mode) = (started(&service.spec), mode_of(&service.spec));
+    let (started, mode) = (started(&service.spec), service.spec.mode.word());
     let labels = service.spec.labels.as_map();
     let cells = vec![
         short_id(&service.id),
         service.spec.name.to_string(),
         mode.to_owned(),
-        format!("{}/{}", service.running_tasks, service.desired_tasks),
+        replicas(service),
         quoted(&table::ellipsis(&started, SHORT_COMMAND)),
         labels_cell(labels),
     ];
     Row { cells, labels: labels.clone(), mark: "" }
 }
 
-fn mode_of(spec: &ServiceSpec) -> &'static str {
-    if spec.is_global { "global" } else { "replicated" }
+/// `1/2`; of a job, as in Docker, `1/2 (3/10 completed)`.
+fn replicas(service: &Service) -> String {
+    let running = format!("{}/{}", service.running_tasks, service.tasks_at_once());
+    let Some(job) = service.job else { return running };
+    let failed = if job.failed > 0 { format!(", {} failed", job.failed) } else { String::new() };
+    format!("{running} ({}/{} completed{failed})", job.completed, service.desired_tasks)
 }
 
 /// An image and its arguments, or a command.
@@ -164,6 +169,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 2,
             obstacle: String::new(),
+            job: None,
         }
     }
 

@@ -104,14 +104,15 @@ async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>
 /// Of each slot the newest task comes first.
 fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let spec = &service.spec;
-    if service.obstacle.is_empty() || spec.is_global {
+    if service.obstacle.is_empty() || spec.is_global() {
         return Vec::new();
     }
     let (mut seen, mut taken) = (BTreeSet::new(), BTreeSet::new());
     for task in tasks {
         let is_newest = seen.insert(task.slot);
         let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.state);
-        if !task.desired.has_ended() || is_newest && is_last {
+        let is_done = task.desired == TaskState::Complete && !task.is_outdated;
+        if !task.desired.has_ended() || is_done || is_newest && is_last {
             taken.insert(task.slot);
         }
     }
@@ -151,7 +152,7 @@ struct Look {
 fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
-            (task.slot, task.place(), task.desired.has_ended(), Reverse(task.status_at))
+            (task.slot, task.place(), task.desired > TaskState::Complete, Reverse(task.status_at))
         };
         natural::compare(&a.service_name, &b.service_name).then_with(|| order(a).cmp(&order(b)))
     });
@@ -261,6 +262,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 4,
             obstacle: obstacle.to_owned(),
+            job: None,
         }
     }
 

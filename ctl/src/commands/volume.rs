@@ -8,6 +8,7 @@ use std::sync::Arc;
 use service_spec::Service;
 use vault_core::labels::Labels;
 use vault_core::name::ServiceName;
+use vault_core::service::Mode;
 use vault_core::service::Placement;
 use vault_core::service::ServiceSpec;
 use vault_core::service::TaskSpec;
@@ -110,7 +111,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let mut spec = ServiceSpec {
         labels: Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into())?,
         replicas: 0,
-        is_global: true,
+        mode: Mode::Global,
         placement: Placement::parse(&constraints, &[])?,
         update,
         ..ServiceSpec::of(ServiceName::parse(&name)?, task)

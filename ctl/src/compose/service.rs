@@ -273,16 +273,15 @@ fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result
         "endpoint_mode",
     ])?;
     spec.labels = checked_labels(place.member("labels"), stack)?;
-    let mode = place.member("mode").map(|mode| mode.text()).transpose()?;
+    let mode = place.member("mode");
+    let mode = mode.map(|mode| mode.word("replicated, global, replicated-job or global-job"));
+    spec.mode = mode.transpose()?.unwrap_or_default();
     let replicas = place.member("replicas");
-    spec.is_global = match mode.as_deref() {
-        None | Some("replicated") => false,
-        Some("global") if replicas.is_none() => true,
-        Some("global") => return Err(place.no("without replicas if its mode is global")),
-        Some(_) => return Err(place.no("replicated or global in its mode")),
-    };
+    if spec.is_global() && replicas.is_some() {
+        return Err(place.no("without replicas if its mode is global"));
+    }
     let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
-    spec.replicas = if spec.is_global { 0 } else { replicas };
+    spec.replicas = if spec.is_global() { 0 } else { replicas };
     let rules = |name: &str| {
         place
             .member(name)

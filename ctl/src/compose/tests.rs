@@ -108,7 +108,7 @@ fn a_service_is_what_its_flags_would_make_it() {
     let secrets = [file("shop_db", "db", "", 0o444), file("tls-key", "tls.key", "103", 0o440)];
     assert_eq!(files(&web.secrets), secrets);
     assert_eq!(files(&web.configs), [file("shop_site", "/etc/nginx.conf", "", 0o444)]);
-    assert!(job.spec.is_global && job.spec.task.image.is_none());
+    assert!(job.spec.is_global() && job.spec.task.image.is_none());
     assert_eq!(job.spec.task.command, ["/bin/sh", "-c", "exit 0"]);
     let restart = job.spec.restart;
     assert_eq!((restart.condition, restart.attempts_max), (RestartCondition::OnFailure, 3));

@@ -64,6 +64,12 @@ pub struct ServiceSpec {
     /// Of a command; absent for none. Those of an image stand in its options.
     #[prost(message, optional, tag = "23")]
     pub limits: ::core::option::Option<Limits>,
+    /// A task that completed is not started again.
+    #[prost(bool, tag = "24")]
+    pub is_job: bool,
+    /// Of a replicated job: how many tasks run at once; 0 for all.
+    #[prost(uint64, tag = "25")]
+    pub max_concurrent: u64,
 }
 /// 0 for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

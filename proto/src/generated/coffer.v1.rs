@@ -5384,6 +5384,22 @@ pub struct Service {
     /// Why no node takes another task of it; empty if one does.
     #[prost(string, tag = "10")]
     pub obstacle: ::prost::alloc::string::String,
+    /// Absent unless it is a job.
+    #[prost(message, optional, tag = "11")]
+    pub job: ::core::option::Option<JobRun>,
+}
+/// How far the current run of a job is. Each update begins another one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobRun {
+    /// Greater than that of the run before.
+    #[prost(uint64, tag = "1")]
+    pub iteration: u64,
+    /// Of its desired tasks.
+    #[prost(uint64, tag = "2")]
+    pub completed: u64,
+    /// Those that are not tried again.
+    #[prost(uint64, tag = "3")]
+    pub failed: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateServiceRequest {

@@ -322,3 +322,29 @@ fn a_new_cluster_does_at_once_all_that_it_can() {
     assert_eq!(status["FeatureLevel"], vault_core::feature::Level::known().0);
     daemon.end();
 }
+
+#[test]
+fn a_job_is_waited_for_and_its_failure_is_the_exit_code() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let job = |name: &str, command: &str| {
+        let flags = ["--mode", "replicated-job", "--replicas", "2", "--restart-condition", "none"];
+        node.coffer(
+            &[&["service", "create", "--name", name], &flags[..], &["--", command]].concat(),
+        )
+    };
+    let done = job("good", "true").said();
+    assert!(done.ends_with("2 out of 2 tasks completed\njob complete\n"), "{done}");
+    assert!(!done.contains("exit code"), "{done}");
+    let failed = job("bad", "false");
+    assert_eq!(failed.code, Some(1), "{failed:?}");
+    assert!(failed.stderr.contains("job bad failed: 2 of 2 tasks did not complete"), "{failed:?}");
+    let listed = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).said();
+    let expected =
+        "replicated-job 0/2 (0/2 completed, 2 failed)\nreplicated-job 0/2 (2/2 completed)\n";
+    assert_eq!(listed, expected);
+    node.coffer(&["service", "update", "--force", "good"]).said();
+    let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "good"]).said();
+    assert_eq!(tasks.matches("Complete").count(), 4, "{tasks}");
+    daemon.end();
+}

@@ -96,7 +96,8 @@ impl Trial<'_> {
     /// Nothing if the service has no part in it.
     fn of_service(&self, service: &Service) -> Option<Verdict> {
         let is_wanted = self.is_followed(&service.spec.task);
-        if !is_wanted && !service.former.values().any(|task| self.is_followed(task)) {
+        let has_part = is_wanted || service.former.values().any(|task| self.is_followed(task));
+        if !has_part || service.spec.is_job() {
             return None;
         }
         let count = self.object.canary;
@@ -120,7 +121,7 @@ impl Trial<'_> {
         }
         let spec = &service.spec;
         let slots = slots.into_iter().filter(|slot| *slot <= spec.replicas);
-        let wanted = if spec.is_global { first.len() } else { slots.count() };
+        let wanted = if spec.is_global() { first.len() } else { slots.count() };
         let is_missing = is_wanted && trying.len() < wanted;
         Some(if is_missing { worst.max(Verdict::Wait) } else { worst })
     }

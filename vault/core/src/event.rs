@@ -90,7 +90,7 @@ pub(crate) fn changes_of_service(before: &Service, after: &Service) -> Option<Ar
         image.map_or_else(String::new, |image| image.reference.to_string())
     };
     let replicas = |service: &Service| {
-        if service.spec.is_global { String::new() } else { service.spec.replicas.to_string() }
+        if service.spec.is_global() { String::new() } else { service.spec.replicas.to_string() }
     };
     let state = |service: &Service| {
         service.update.as_ref().map_or_else(String::new, |update| update.state_word().to_owned())

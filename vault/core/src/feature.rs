@@ -83,6 +83,9 @@ pub const PIPELINES: Level = Level(12);
 /// Since when commands may have limits on memory, processes and CPU.
 pub const COMMAND_LIMITS: Level = Level(12);
 
+/// Since when services may be jobs.
+const JOBS: Level = Level(13);
+
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

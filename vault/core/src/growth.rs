@@ -162,7 +162,7 @@ impl State {
 
 /// How many tasks a service may come to: a global one has one on each node.
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
-    if spec.is_global { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas }
+    if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas }
 }
 
 impl NewObject {

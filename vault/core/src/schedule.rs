@@ -3,6 +3,7 @@
 //! Each slot of a service is looked at by itself: what runs there, where, and by which specification.
 
 mod history;
+mod job;
 mod place;
 mod rejected;
 mod restart;
@@ -22,8 +23,9 @@ use crate::service::{Follow, Order, Service};
 use crate::state::State;
 use crate::task::{Task, TaskState};
 use crate::time::Timestamp;
+pub use job::JobProgress;
 use place::{Load, Standing, choose, standing};
-pub use place::{obstacle, runs_tasks, wanted_tasks};
+pub use place::{runs_tasks, wanted_tasks};
 use rejected::{Rejecting, Row};
 use rollout::{Grounds, Rollout};
 use room::Taken;
@@ -71,6 +73,17 @@ pub fn is_about_values(state: &State) -> bool {
     })
 }
 
+/// Why no node takes another task of a service; `None` if one does, or if it needs no more.
+pub fn obstacle(state: &State, service: &Service) -> Option<String> {
+    if !service.spec.is_job() {
+        return place::obstacle(state, service, wanted_tasks(state, service));
+    }
+    let progress = JobProgress::of(state, service);
+    let to_run = progress.to_run(&service.spec);
+    let is_over = progress.wanted > 0 && to_run == 0;
+    place::obstacle(state, service, to_run).filter(|_| !is_over)
+}
+
 /// One place for one task: a number, or for a global service a node.
 struct Slot<'a> {
     number: u64,
@@ -106,6 +119,11 @@ struct Planner<'a> {
 impl<'a> Planner<'a> {
     fn service(&mut self, service: &'a Arc<Service>) {
         let slots = self.slots(service);
+        let live = slots.iter().flat_map(Slot::live);
+        let mut own = Load::of(live.map(|task| task.node));
+        if service.spec.is_job() {
+            return self.job(service, &slots, &mut own);
+        }
         let grounds = self.grounds(service, &slots);
         let mut rollout = Rollout::of(service, grounds, &slots, self.now);
         if let Some(turn) = rollout.turn {
@@ -113,8 +131,6 @@ impl<'a> Planner<'a> {
             self.push(TaskChange::Turn(service.id, since, turn));
         }
         rollout.wake_at.into_iter().for_each(|at| self.wake(at));
-        let live = slots.iter().flat_map(Slot::live);
-        let mut own = Load::of(live.map(|task| task.node));
         for slot in &slots {
             self.slot(service, slot, &mut rollout, &mut own);
         }
@@ -143,18 +159,22 @@ impl<'a> Planner<'a> {
     fn slots(&mut self, service: &Service) -> Vec<Slot<'a>> {
         let spec = &service.spec;
         let mut places: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
-        if spec.is_global {
+        if spec.is_global() {
             let fit = self.nodes.iter().filter(|node| spec.admits(node));
             places.extend(fit.map(|node| ((0, Some(node.id)), Vec::new())));
         } else {
             places.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
         for task in self.state.tasks().of_service(service.id) {
-            let node = spec.is_global.then_some(task.node);
-            let stays = || self.standing(service, task.node) == Standing::Keeps;
+            let node = spec.is_global().then_some(task.node);
+            // A job remembers what it did on a node that is away, or it would do it again.
+            let stays = || {
+                self.standing(service, task.node) == Standing::Keeps
+                    || spec.is_job() && self.state.node(task.node).is_some()
+            };
             if let Some(tasks) = places.get_mut(&(task.slot, node)) {
                 tasks.push(task);
-            } else if spec.is_global && task.slot == 0 && stays() {
+            } else if spec.is_global() && task.slot == 0 && stays() {
                 places.insert((0, node), vec![task]);
             } else {
                 self.discard(task);
@@ -240,7 +260,7 @@ impl<'a> Planner<'a> {
         let older = tasks.split_last().map_or(&[][..], |(_, older)| older);
         let ended: Vec<_> = older.iter().filter(|task| task.status.state.has_ended()).collect();
         let surplus = ended.len().saturating_sub(kept.saturating_sub(1));
-        for task in ended.into_iter().take(surplus) {
+        for task in ended.into_iter().take(surplus).filter(|task| !job::is_record(service, task)) {
             self.push(TaskChange::Forget(task.id));
         }
     }
@@ -263,7 +283,7 @@ impl<'a> Planner<'a> {
         if last.spec_index != service.spec_index {
             return Some(0);
         }
-        let next = restart::after(last, &service.spec.restart, row.length())?;
+        let next = restart::after(last, &service.spec.restart_rules(), row.length())?;
         if next.due > self.now {
             self.wake(next.due);
             return None;
@@ -287,7 +307,7 @@ impl<'a> Planner<'a> {
         let node = match slot.node {
             Some(node) => {
                 let known = self.nodes.iter().find(|open| open.id == node);
-                known.filter(|node| is_open(node)).map(|node| node.id)
+                known.filter(|node| is_open(node) && service.spec.admits(node)).map(|node| node.id)
             }
             None => {
                 let rejected = (row, &self.rejecting);

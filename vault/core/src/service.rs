@@ -18,6 +18,7 @@ mod change;
 mod container;
 mod health;
 mod image;
+mod mode;
 mod placement;
 mod restart;
 mod signal;
@@ -36,6 +37,7 @@ pub use container::{
 };
 pub use health::{Checks, Health, Verdict};
 pub use image::{Image, ImageError, ImageRef, ImageUser};
+pub use mode::Mode;
 pub use placement::{Attribute, Constraint, Placement, PlacementError, Preference};
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
@@ -57,8 +59,9 @@ pub struct ServiceSpec {
     pub labels: Labels,
     pub task: Arc<TaskSpec>,
     pub replicas: u64,
-    /// One task on each node that fits; the number of replicas means nothing then.
-    pub is_global: bool,
+    pub mode: Mode,
+    /// Of a replicated job: how many of its tasks run at once; 0 for all.
+    pub max_concurrent: u64,
     pub placement: Placement,
     pub restart: RestartPolicy,
     pub update: UpdateRules,
@@ -120,6 +123,12 @@ pub enum SpecError {
         "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, ports, reservations, ulimits or capabilities"
     )]
     ForImages,
+    #[error(
+        "a job has no rules for updates or rollbacks: each update runs it again from the start"
+    )]
+    JobRollout,
+    #[error("--max-concurrent is for --mode replicated-job")]
+    NoReplicatedJob,
     #[error("the limits of an image stand in its options")]
     ForCommands,
     #[error(
@@ -151,7 +160,8 @@ impl ServiceSpec {
             labels: Labels::default(),
             task: Arc::new(task),
             replicas: 1,
-            is_global: false,
+            mode: Mode::Replicated,
+            max_concurrent: 0,
             placement: Placement::default(),
             restart: RestartPolicy::default(),
             update: UpdateRules::default(),
@@ -179,7 +189,38 @@ impl ServiceSpec {
         if [self.update, self.rollback].iter().any(|rules| rules.failures_permille > PERMILLE) {
             return Err(SpecError::Share);
         }
+        if self.is_job() && [self.update, self.rollback] != [UpdateRules::default(); 2] {
+            return Err(SpecError::JobRollout);
+        }
+        if self.max_concurrent > 0 && self.mode != Mode::ReplicatedJob {
+            return Err(SpecError::NoReplicatedJob);
+        }
         Ok(self)
+    }
+
+    /// Whether it has one task on each node that fits.
+    pub fn is_global(&self) -> bool {
+        self.mode.is_global()
+    }
+
+    /// Whether its tasks run until they have completed.
+    pub fn is_job(&self) -> bool {
+        self.mode.is_job()
+    }
+
+    /// How many of a replicated job's tasks run at once.
+    pub fn concurrency(&self) -> u64 {
+        if self.max_concurrent == 0 { self.replicas } else { self.max_concurrent }
+    }
+
+    /// The rules that restarts go by: a job's task that completed is never restarted.
+    pub fn restart_rules(&self) -> RestartPolicy {
+        let is_endless = self.restart.condition == RestartCondition::Always;
+        if self.is_job() && is_endless {
+            RestartPolicy { condition: RestartCondition::OnFailure, ..self.restart }
+        } else {
+            self.restart
+        }
     }
 
     /// About how much memory it takes.
@@ -370,7 +411,7 @@ pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: ServiceSpec,
-    /// The entry that brought what its tasks are; 0 if that never changed.
+    /// The entry that brought what its tasks are; 0 if that never changed. Each run of a job has its own.
     pub spec_index: u64,
     /// What tasks were before, by those entries, as far as some still run by it or it may come back.
     pub former: BTreeMap<u64, Arc<TaskSpec>>,

@@ -399,10 +399,10 @@ impl State {
         let NewTask { id, service: service_id, slot, node, attempt, beside } = new;
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
-        let fits = if spec.is_global { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
+        let fits = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
         // Two managers may take themselves for the leader for a moment, and both fill the slot.
         let is_filled = self.tasks.of_slot(service_id, slot).any(|task| {
-            let is_here = !spec.is_global || task.node == node;
+            let is_here = !spec.is_global() || task.node == node;
             is_here && !task.status.state.has_ended() && !beside.contains(&task.id)
         });
         if !fits || is_filled || !self.nodes.contains(&node) || self.tasks.get(id).is_some() {

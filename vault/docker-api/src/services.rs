@@ -9,7 +9,7 @@ use service_spec::Service;
 use service_spec::docker::{self, Read};
 use service_spec::given::Given;
 use service_spec::message::{self, MessageError};
-use vault_core::service::name_for_unnamed;
+use vault_core::service::{Word, name_for_unnamed};
 
 use crate::Backend;
 use crate::answer::{Answer, created, done, ok};
@@ -51,10 +51,9 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
     let is_wanted = |service: &&Service| {
         let spec = &service.spec;
-        let mode = if spec.is_global { "global" } else { "replicated" };
         wanted.admits("id", |id| service.id.starts_with(id))
             && wanted.admits("name", |name| spec.name.as_str().starts_with(name))
-            && wanted.admits("mode", |wanted| wanted == mode)
+            && wanted.admits("mode", |wanted| wanted == spec.mode.word())
             && wanted.admits("runtime", |runtime| runtime == "container")
             && wanted.admits_labels("label", spec.labels.as_map())
     };

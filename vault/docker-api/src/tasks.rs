@@ -34,11 +34,14 @@ const SLOT_DIGITS: usize = 7;
 /// they wait.
 fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let spec = &service.spec;
-    if service.obstacle.is_empty() || spec.is_global {
+    if service.obstacle.is_empty() || spec.is_global() {
         return Vec::new();
     }
     let is_live = |task: &&v1::Task| {
-        task.service_id == service.id && task.desired_state() <= v1::TaskState::Running
+        let is_of_this_run = !spec.is_job() || !task.is_outdated;
+        task.service_id == service.id
+            && task.desired_state() <= v1::TaskState::Complete
+            && is_of_this_run
     };
     let mut taken: BTreeSet<u64> = tasks.iter().filter(is_live).map(|task| task.slot).collect();
     // The last one in its slot may have done all that there was to do.
@@ -49,7 +52,7 @@ fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     };
     let is_done = |task: &&&v1::Task| {
         let state = TaskState::from_number(task.state);
-        state.is_some_and(|state| spec.restart.condition.ends_with(state))
+        !task.is_outdated && state.is_some_and(|state| spec.restart.condition.ends_with(state))
     };
     taken.extend(newest.values().filter(is_done).map(|task| task.slot));
     let wanted = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
@@ -79,25 +82,30 @@ fn state(state: v1::TaskState) -> String {
 }
 
 pub(crate) struct Shown {
-    /// Templates of tasks and labels, by the service.
-    templates: BTreeMap<String, (Value, BTreeMap<String, String>)>,
+    /// By their IDs, each with the template of its tasks.
+    services: BTreeMap<String, (Service, Value)>,
 }
 
 impl Shown {
     fn new(services: Vec<Service>) -> Self {
-        let of = |Service { id, spec, .. }: Service| {
-            (id, (docker::task(&spec), spec.labels.as_map().clone()))
+        let of = |service: Service| {
+            let template = docker::task(&service.spec);
+            (service.id.clone(), (service, template))
         };
-        Self { templates: services.into_iter().map(of).collect() }
+        Self { services: services.into_iter().map(of).collect() }
+    }
+
+    pub(crate) fn service(&self, task: &v1::Task) -> Option<&Service> {
+        self.services.get(&task.service_id).map(|(service, _)| service)
     }
 
     fn labels(&self, task: &v1::Task) -> BTreeMap<String, String> {
-        self.templates.get(&task.service_id).map(|one| one.1.clone()).unwrap_or_default()
+        self.service(task).map(|of| of.spec.labels.as_map().clone()).unwrap_or_default()
     }
 
     /// Of an earlier specification only the beginning is known by now: the image, or the command.
     fn template(&self, task: &v1::Task) -> Value {
-        let template = self.templates.get(&task.service_id).map(|one| one.0.clone());
+        let template = self.services.get(&task.service_id).map(|(_, template)| template.clone());
         match template.filter(|_| !task.is_outdated) {
             Some(template) => template,
             None => {
@@ -127,8 +135,14 @@ impl Shown {
             "Spec": self.template(task),
             "ServiceID": task.service_id,
         });
-        if task.slot != 0 {
-            shown["Slot"] = task.slot.into();
+        let job = self.service(task).and_then(|service| service.job);
+        // Swarm counts the slots of a job from 0, and its client waits for each of them.
+        let slot = task.slot.saturating_sub(job.is_some().into());
+        if slot != 0 {
+            shown["Slot"] = slot.into();
+        }
+        if let Some(job) = job.filter(|_| !task.is_outdated) {
+            shown["JobIteration"] = json!({ "Index": job.iteration });
         }
         shown["NodeID"] = task.node_id.as_str().into();
         shown["Status"] = status;
@@ -210,6 +224,7 @@ mod tests {
             running_tasks: 0,
             desired_tasks: 3,
             obstacle: "no suitable node (1 node not available for new tasks)".to_owned(),
+            job: None,
         };
         let task = |slot, desired: v1::TaskState| v1::Task {
             service_id: service.id.clone(),

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use vault_core::labels::Labels;
 use vault_core::name::{ServiceName, VariableName};
 use vault_core::service::{
-    Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Order, PERMILLE,
-    Placement, Progress, RestartCondition, RestartPolicy, SecretUpdate, ServiceSpec, Signal, Start,
-    Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
+    Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Mode, Order,
+    PERMILLE, Placement, Progress, RestartCondition, RestartPolicy, SecretUpdate, ServiceSpec,
+    Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionLabel, VersionRef};
@@ -32,8 +32,8 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     let tasks = with_tasks.then(|| {
         json!({
             "RunningTasks": service.running_tasks,
-            "DesiredTasks": service.desired_tasks,
-            "CompletedTasks": 0,
+            "DesiredTasks": service.tasks_at_once(),
+            "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
     // As in Swarm, what was said of the last update is gone with the next change, even one that replaces no task: or
@@ -43,6 +43,9 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         ended.is_some_and(|ended| ended < service.updated_at)
     };
     let update = service.update.as_ref().filter(|update| !is_past(update));
+    let job = service.job.map(|job| {
+        json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": time(service.updated_at) })
+    });
     filled(vec![
         ("ID", service.id.as_str().into()),
         ("Version", json!({ "Index": service.version_index })),
@@ -53,6 +56,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         ("Endpoint", endpoint(&service.spec)),
         ("UpdateStatus", update.map_or(Value::Null, status)),
         ("ServiceStatus", tasks.into()),
+        ("JobStatus", job.into()),
     ])
 }
 
@@ -88,11 +92,15 @@ fn endpoint(spec: &ServiceSpec) -> Value {
 }
 
 pub fn spec(spec: &ServiceSpec) -> Value {
-    let mode = if spec.is_global {
-        json!({ "Global": {} })
-    } else {
-        json!({ "Replicated": { "Replicas": spec.replicas } })
+    let mode = match spec.mode {
+        Mode::Replicated => json!({ "Replicated": { "Replicas": spec.replicas } }),
+        Mode::Global => json!({ "Global": {} }),
+        Mode::ReplicatedJob => json!({
+            "ReplicatedJob": { "MaxConcurrent": spec.concurrency(), "TotalCompletions": spec.replicas },
+        }),
+        Mode::GlobalJob => json!({ "GlobalJob": {} }),
     };
+    let rules = |of| if spec.is_job() { Value::Null } else { rules(of) };
     filled(vec![
         ("Name", spec.name.as_str().into()),
         ("Labels", json!(spec.labels.as_map())),
@@ -284,22 +292,45 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
     };
     task.set_start(Start { entrypoint, ..start }).map_err(bad)?;
     task.forced = template.number("ForceUpdate")?.unwrap_or(0);
-    let mode = given.object("Mode")?;
-    mode.only(&["Replicated", "Global"])?;
-    let is_global = mode.has("Global");
-    let replicas = mode.object("Replicated")?.number("Replicas")?;
+    let (mode, replicas, max_concurrent) = read_mode(given.object("Mode")?)?;
     let spec = ServiceSpec {
         name: ServiceName::parse(&given.text("Name")?).map_err(bad)?,
         labels: Labels::parse(given.labels("Labels")?).map_err(bad)?,
         task: Arc::new(task),
-        replicas: if is_global { 0 } else { replicas.unwrap_or(1) },
-        is_global,
+        replicas,
+        mode,
+        max_concurrent,
         placement: read_placement(template.object("Placement")?)?,
         restart: read_restart(template.object("RestartPolicy")?)?,
         update: read_rules(given, "UpdateConfig")?,
         rollback: read_rules(given, "RollbackConfig")?,
     };
     Ok(Read { spec, warnings })
+}
+
+/// The mode, the number of replicas, and how many of them run at once.
+fn read_mode(given: Given<'_>) -> Result<(Mode, u64, u64), GivenError> {
+    const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
+    given.only(&MODES)?;
+    if MODES.into_iter().filter(|mode| given.has(mode)).count() > 1 {
+        // Swarm's text.
+        return Err(bad("must specify only one service mode"));
+    }
+    if given.has("Global") || given.has("GlobalJob") {
+        return Ok((Mode::of(true, given.has("GlobalJob")), 0, 0));
+    }
+    if !given.has("ReplicatedJob") {
+        let replicas = given.object("Replicated")?.number("Replicas")?;
+        return Ok((Mode::Replicated, replicas.unwrap_or(1), 0));
+    }
+    let job = given.object("ReplicatedJob")?;
+    job.only(&["MaxConcurrent", "TotalCompletions"])?;
+    let at_once = job.number("MaxConcurrent")?.unwrap_or(1);
+    let total = job.number("TotalCompletions")?.unwrap_or(at_once);
+    if at_once == 0 && total > 0 {
+        return Err(bad("a job with MaxConcurrent 0 would never run"));
+    }
+    Ok((Mode::ReplicatedJob, total, at_once))
 }
 
 /// What of a container is read here.

@@ -9,9 +9,9 @@ use vault_core::id::ObjectId;
 use vault_core::labels::Labels;
 use vault_core::name::{SecretName, ServiceName, Target, VariableName};
 use vault_core::service::{
-    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Order, Placement,
-    Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop, TaskSpec, Update,
-    UpdateRules, Word, Workdir,
+    Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
+    Placement, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop, TaskSpec,
+    Update, UpdateRules, Word, Workdir,
 };
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionRef};
@@ -39,13 +39,15 @@ fn said<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
 }
 
 pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
-    let ServiceSpec { name, labels, task, replicas, is_global, placement, .. } = spec;
+    let ServiceSpec { name, labels, task, replicas, mode, placement, .. } = spec;
     let ServiceSpec { restart, update, rollback, .. } = spec;
     spec::ServiceSpec {
         name: name.to_string(),
         labels: labels.as_map().clone(),
         replicas: *replicas,
-        is_global: *is_global,
+        is_global: mode.is_global(),
+        is_job: mode.is_job(),
+        max_concurrent: spec.max_concurrent,
         constraints: placement.constraints.iter().map(ToString::to_string).collect(),
         preferences: placement.preferences.iter().map(ToString::to_string).collect(),
         max_per_node: placement.max_per_node,
@@ -62,7 +64,8 @@ pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
         name: ServiceName::parse(&spec.name)?,
         labels: Labels::parse(spec.labels.clone())?,
         replicas: spec.replicas,
-        is_global: spec.is_global,
+        mode: Mode::of(spec.is_global, spec.is_job),
+        max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
             ..Placement::parse(&spec.constraints, &spec.preferences)?

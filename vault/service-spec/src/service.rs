@@ -20,6 +20,19 @@ pub struct Service {
     pub desired_tasks: u64,
     /// Why no node takes another task; empty if one does.
     pub obstacle: String,
+    /// How far it is, if it is a job.
+    pub job: Option<v1::JobRun>,
+}
+
+impl Service {
+    /// How many tasks are to run at once, as Docker counts them.
+    pub fn tasks_at_once(&self) -> u64 {
+        match self.job {
+            None => self.desired_tasks,
+            Some(job) if self.spec.is_global() => self.desired_tasks.saturating_sub(job.completed),
+            Some(_) => self.spec.concurrency(),
+        }
+    }
 }
 
 impl TryFrom<v1::Service> for Service {
@@ -38,6 +51,7 @@ impl TryFrom<v1::Service> for Service {
             running_tasks: service.running_tasks,
             desired_tasks: service.desired_tasks,
             obstacle: service.obstacle,
+            job: service.job,
         })
     }
 }

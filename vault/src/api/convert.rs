@@ -16,7 +16,7 @@ use vault_core::node::{Availability, Node, NodeStatus, Role};
 use vault_core::request::RequestId;
 use vault_core::service::TaskSpec;
 use vault_core::state::{Holder, State};
-use vault_core::task::Task;
+use vault_core::task::{Task, TaskState};
 use vault_core::template::DRIVER;
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
@@ -241,6 +241,10 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);
+    // Nodes are told to run it; people, as in Swarm, that it is to complete.
+    let is_to_complete =
+        task.desired == TaskState::Running && service.is_some_and(|of| of.spec.is_job());
+    let desired = if is_to_complete { TaskState::Complete } else { task.desired };
     v1::Task {
         id: task.id.to_string(),
         service_id: task.service.to_string(),
@@ -248,7 +252,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         node_id: task.node.to_string(),
         node_hostname: node.map_or_else(String::new, |node| node.hostname.clone()),
         state: task.status.state.number(),
-        desired_state: task.desired.number(),
+        desired_state: desired.number(),
         status_at: nanos(task.status.at),
         // It may quote the command, or what a health check printed.
         error: if is_read || task.status.error.is_empty() {

@@ -14,7 +14,6 @@ use vault_core::service::name_for_unnamed;
 use vault_core::versioned::Class;
 
 use crate::args::CreateServiceArgs;
-use crate::args::Mode;
 use crate::args::Registry;
 use crate::args::SettingArgs;
 use crate::args::UpdateServiceArgs;
@@ -38,8 +37,8 @@ use crate::out;
 /// Creates a service, prints its ID, and waits until it runs unless told not to.
 pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(), Failure> {
     refuse_duplicates(&args.secrets, &args.configs)?;
-    let is_global = args.mode == Some(Mode::Global);
-    refuse_numbers(is_global, &args.settings)?;
+    let mode = args.mode.unwrap_or_default();
+    refuse_numbers(mode.is_global(), &args.settings)?;
     let name = match args.name.as_str() {
         "" => ServiceName::parse(&name_for_unnamed(chance::bytes()))?,
         name => ServiceName::parse(name)?,
@@ -57,8 +56,13 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     })?;
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
-        replicas: u64::from(!is_global),
-        is_global,
+        // As in Docker, a job has as many tasks as may run at once, unless it says otherwise.
+        replicas: if mode.is_global() {
+            0
+        } else {
+            args.settings.max_concurrent.unwrap_or(1).max(1)
+        },
+        mode,
         placement: Placement::parse(&args.constraints, &args.preferences)?,
         ..ServiceSpec::of(name, task)
     };
@@ -126,7 +130,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     let client = Client::connect(host).await?;
     let service = client.inspect_service(&args.reference).await?;
     let mut spec = service.spec.clone();
-    refuse_numbers(spec.is_global, &args.settings)?;
+    refuse_numbers(spec.is_global(), &args.settings)?;
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
@@ -212,7 +216,7 @@ pub(crate) async fn scale(
     let mut scaled = Vec::new();
     for (reference, replicas) in wanted {
         let service = client.inspect_service(&reference).await?;
-        if service.spec.is_global {
+        if service.spec.is_global() {
             return Err(ServiceError::GlobalScale(reference).into());
         }
         let spec = ServiceSpec { replicas, ..service.spec.clone() };

@@ -3,12 +3,16 @@
 /// Why a change of a service is refused before the daemon is asked, or did not come to its end.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceError {
-    #[error("replicas can only be used with replicated mode")]
+    #[error("replicas can only be used with replicated or replicated-job mode")]
     GlobalReplicas,
-    #[error("replicas-max-per-node can only be used with replicated mode")]
+    #[error("replicas-max-per-node can only be used with replicated or replicated-job mode")]
     GlobalMost,
-    #[error("{0}: scale can only be used with replicated mode")]
+    #[error("{0}: scale can only be used with replicated or replicated-job mode")]
     GlobalScale(String),
+    #[error(
+        "job {name} failed: {failed} of {wanted} tasks did not complete. See 'coffer service logs {name}'; 'coffer service update --force {name}' runs it again"
+    )]
+    JobFailed { name: String, failed: u64, wanted: u64 },
     /// Swarm's words.
     #[error("service {0} paused: {1}")]
     Paused(&'static str, String),

@@ -12,7 +12,6 @@ use vault_core::service::Update;
 use vault_core::service::Word;
 use vault_core::versioned::Class;
 
-use super::mode_of;
 use super::started;
 use crate::human;
 use crate::out;
@@ -22,13 +21,19 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
     let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
-    let tasks = format!("{} of {} run", service.running_tasks, service.desired_tasks);
+    let (running, wanted) = (service.running_tasks, service.desired_tasks);
+    let tasks = match service.job {
+        None => format!("{running} of {wanted} run"),
+        Some(job) => {
+            format!("{} of {wanted} completed, {} failed, {running} run", job.completed, job.failed)
+        }
+    };
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
     let all = [
         ("ID", service.id.clone()),
         ("Name", spec.name.to_string()),
         ("Labels", labels.collect::<Vec<_>>().join(", ")),
-        ("Mode", mode_of(spec).to_owned()),
+        ("Mode", spec.mode.word().to_owned()),
         ("Tasks", tasks),
         ("Waits", service.obstacle.clone()),
         ("Last update", update.unwrap_or_default()),
@@ -128,6 +133,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 1,
             obstacle: String::new(),
+            job: None,
         }
     }
 

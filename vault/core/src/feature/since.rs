@@ -1,14 +1,14 @@
 //! The level at which each action came. A new command, or a new meaning of an old one, gets a line here.
 
 use super::{
-    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, KEYS_END, Level, PEOPLE, PIPELINES, RETURNS, RIGHTS,
-    SERVICES, SETTINGS, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
+    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, JOBS, KEYS_END, Level, PEOPLE, PIPELINES, RETURNS,
+    RIGHTS, SERVICES, SETTINGS, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
 };
 use crate::access::{self, Login, SubjectName};
 use crate::command::{Action, ManagerPlace, TaskChange};
 use crate::node::Machine;
 use crate::root::Step;
-use crate::service::{Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules};
+use crate::service::{Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules};
 use crate::token::Purpose;
 
 /// The level at which an action came: the cluster must have reached it before it is proposed.
@@ -132,18 +132,19 @@ fn of_root(step: &Step) -> Level {
 fn of_spec(spec: &ServiceSpec) -> Level {
     let ServiceSpec { name: _, labels: _, replicas: _, task, .. } = spec;
     let TaskSpec { command, env, grants, .. } = task.as_ref();
-    let ServiceSpec { is_global, placement, restart, update, rollback, .. } = spec;
+    let ServiceSpec { mode, placement, restart, update, rollback, .. } = spec;
     let (command, env, grants) = (command.clone(), env.clone(), grants.clone());
     let first = TaskSpec { command, env, grants, ..TaskSpec::default() };
     let is_first = **task == first
         && task.level() == Level::FIRST
         && task.grants.iter().all(|grant| grant.class.is_secret() && grant.variable.is_none())
-        && !is_global
+        && *mode == Mode::Replicated
         && *placement == Placement::default()
         && *restart == RestartPolicy::default()
         && [*update, *rollback] == [UpdateRules::default(); 2];
     let of_placement = if placement.max_per_node > 0 { IMAGES } else { SERVICES };
-    if is_first { Level::FIRST } else { task.level().max(of_placement) }
+    let of_mode = if mode.is_job() { JOBS } else { SERVICES };
+    if is_first { Level::FIRST } else { task.level().max(of_placement).max(of_mode) }
 }
 
 /// The level at which a decision about tasks came.
@@ -252,7 +253,7 @@ mod tests {
         for more in [
             with(plain(), |task| task.forced = 1),
             with(plain(), |task| task.grants.push(config)),
-            ServiceSpec { is_global: true, ..plain() },
+            ServiceSpec { mode: Mode::Global, ..plain() },
             ServiceSpec { placement, ..plain() },
             ServiceSpec { restart, ..plain() },
             ServiceSpec { update: rules, ..plain() },

@@ -67,7 +67,7 @@ pub(super) fn standing(
 
 /// How many tasks a service is to have.
 pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
-    if !service.spec.is_global {
+    if !service.spec.is_global() {
         return service.spec.replicas;
     }
     let (spec, moment) = (Some(&service.spec), (state.clock(), state.level()));
@@ -108,7 +108,7 @@ impl Obstacle {
 }
 
 /// Why no node takes another task of a service; `None` if one does, or if it has all of them.
-pub fn obstacle(state: &State, service: &Service) -> Option<String> {
+pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
     let (spec, moment) = (Some(&service.spec), (state.clock(), state.level()));
     let taken = if asks(&service.spec.task) { Taken::of(state) } else { Taken::default() };
     let tasks = state.tasks().of_service(service.id);
@@ -121,7 +121,7 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
         let why = match standing(Some(node), spec, moment) {
             Standing::Takes if is_full => Obstacle::Full,
             Standing::Takes => match taken.lack(node, &service.spec.task) {
-                None if service.spec.is_global => {
+                None if service.spec.is_global() => {
                     is_taken = true;
                     continue;
                 }
@@ -155,7 +155,7 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
     let live = state.tasks().of_service(service.id).filter(|task| {
         !task.status.state.has_ended() && (!is_beside || task.spec_index == service.spec_index)
     });
-    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted_tasks(state, service);
+    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
     // Its own tasks may be what takes all the room, and those that run need no engine to start them.
     let is_of_next = |why: &Obstacle| match why {
         Obstacle::Resources | Obstacle::Port | Obstacle::Full | Obstacle::SilentEngine => true,

@@ -11,12 +11,13 @@ use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::tests::{grant, granting, image, spec, with};
-use crate::service::{Placement, Port, Protocol, ServiceSpec, TICKET_LABEL};
+use crate::service::{Mode, Placement, Port, Protocol, ServiceSpec, TICKET_LABEL};
 use crate::settings::SettingsChange;
 use crate::state::State;
 use crate::task::TaskStatus;
 
 mod exact;
+mod jobs;
 mod rejecting;
 mod rolling;
 mod simulation;

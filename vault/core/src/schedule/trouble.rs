@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::obstacle;
 use super::place::{Standing, standing};
 use crate::id::NodeId;
 use crate::limits::{
@@ -30,13 +31,20 @@ pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
             found.crashing.push(service.spec.name.to_string());
-        } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now)) {
+        } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now))
+            && !is_taking_turns(state, service)
+        {
             found.short.push(service.spec.name.to_string());
         }
     }
     found.crashing.sort_unstable();
     found.short.sort_unstable();
     found
+}
+
+/// Whether it is a job that could start another task: then its empty slots only wait for their turn.
+fn is_taking_turns(state: &State, service: &Service) -> bool {
+    service.spec.is_job() && obstacle(state, service).is_none()
 }
 
 /// A place where a task should run.
@@ -51,7 +59,7 @@ struct WantedSlot<'a> {
 fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<WantedSlot<'a>> {
     let (spec, changed) = (&service.spec, service.meta.updated_at);
     let slot = |since| WantedSlot { service, since, tasks: Vec::new() };
-    let mut slots: BTreeMap<(u64, Option<NodeId>), WantedSlot<'a>> = if spec.is_global {
+    let mut slots: BTreeMap<(u64, Option<NodeId>), WantedSlot<'a>> = if spec.is_global() {
         let moment = (now, state.level());
         let nodes = state.nodes();
         let nodes =
@@ -63,7 +71,7 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Want
     let mut tasks: Vec<_> = state.tasks().of_service(service.id).collect();
     tasks.sort_by_key(|task| (task.created_index, task.id));
     for task in tasks {
-        if let Some(slot) = slots.get_mut(&(task.slot, spec.is_global.then_some(task.node))) {
+        if let Some(slot) = slots.get_mut(&(task.slot, spec.is_global().then_some(task.node))) {
             slot.tasks.push(task);
         }
     }
@@ -79,7 +87,7 @@ fn changed_at(node: &Node) -> Timestamp {
 impl WantedSlot<'_> {
     /// Whether its last task has ended, and was to have no successor.
     fn is_finished(&self) -> bool {
-        let condition = self.service.spec.restart.condition;
+        let condition = self.service.spec.restart_rules().condition;
         self.tasks.last().is_some_and(|last| condition.ends_with(last.status.state))
     }
 

@@ -1,6 +1,8 @@
 //! Words of a specification of which there are few: Docker's, wherever Docker has one.
 
-use super::{Delivery, FailureAction, Network, Order, Protocol, RestartCondition, SecretUpdate};
+use super::{
+    Delivery, FailureAction, Mode, Network, Order, Protocol, RestartCondition, SecretUpdate,
+};
 
 /// One of a few words.
 pub trait Word: Copy + PartialEq + 'static {
@@ -40,6 +42,7 @@ macro_rules! words {
 
 words!(RestartCondition: Never "none", OnFailure "on-failure", Always "any");
 words!(FailureAction: Pause "pause", Continue "continue", Rollback "rollback");
+words!(Mode: Replicated "replicated", Global "global", ReplicatedJob "replicated-job", GlobalJob "global-job");
 words!(Order: StopFirst "stop-first", StartFirst "start-first");
 words!(Delivery: Shared "shared", Strict "strict", Memory "memory");
 words!(SecretUpdate: Live "live", Restart "restart", Pinned "pinned");
@@ -62,6 +65,7 @@ mod tests {
     fn words_read_as_they_are_written() {
         assert_whole::<RestartCondition>();
         assert_whole::<FailureAction>();
+        assert_whole::<Mode>();
         assert_whole::<Order>();
         assert_whole::<Delivery>();
         assert_whole::<SecretUpdate>();

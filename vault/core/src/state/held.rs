@@ -145,10 +145,11 @@ impl State {
         held.find(|version| Some(*version) == now).or(first)
     }
 
-    /// The version that a task reads before the others do.
+    /// The version that a task reads before the others do. A job tries none: what it did cannot be taken back.
     fn tried_by(&self, task: &Task, grant: &Grant) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let is_among_first = object.canary > 0
+            && self.services.get(task.service.object()).is_some_and(|of| !of.spec.is_job())
             && grant.version == VersionRef::Label(VersionLabel::current())
             && self.is_among_first(task, object.canary);
         object.pending().filter(|_| is_among_first).map(|version| version.number)

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{Members, State, Tasks};
+use super::{Members, State};
 use crate::node::Node;
+use crate::task::Task;
 use crate::versioned::Meta;
 
 impl State {
     /// The same state with this node as the only one. The others are known as removed: they have to join
-    /// anew, under another ID. Tasks are gone with the nodes that ran them; the services are still there.
+    /// anew, under another ID. Tasks are gone with the nodes that ran them; the services are still there. What
+    /// jobs have done stays done.
     #[must_use]
     pub fn alone(mut self, node: Node) -> Self {
         let others: Vec<_> = self.nodes.values().cloned().collect();
@@ -24,7 +26,12 @@ impl State {
         self.removed.remove(&node.id);
         self.nodes = Members::default();
         self.nodes.insert(Node { meta, ..node });
-        self.tasks = Tasks::default();
+        let before = std::mem::take(&mut self.tasks);
+        let jobs = self.services.iter().filter(|service| service.spec.is_job());
+        let tasks = jobs.flat_map(|job| before.of_service(job.id));
+        for task in tasks.filter(|task| task.status.state.has_ended()) {
+            self.tasks.insert(Task::clone(task));
+        }
         // Whoever has the file that this comes from knew all of it.
         self.lose_manager(self.index);
         self.tokens.revoke_known(self.clock, None);

@@ -83,7 +83,7 @@ impl State {
         Ok(Service::clone(service))
     }
 
-    /// The service with another specification. Tasks that run by an equal one stay as they are.
+    /// The service with another specification. Tasks that run by an equal one stay as they are, but a job always runs again.
     fn changed(
         &self,
         stamp: &Stamp,
@@ -95,7 +95,7 @@ impl State {
         let mut known = service.former.clone();
         known.insert(service.spec_index, Arc::clone(&service.spec.task));
         let same = known.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
-        let spec_index = same.unwrap_or(stamp.index);
+        let spec_index = same.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
         let running = || {
             let tasks = self.tasks.of_service(service.id);
             tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
@@ -109,6 +109,7 @@ impl State {
         let is_new = spec_index != back || cause == Cause::Rollback;
         let is_old = used.iter().any(|index| *index != spec_index);
         let update = match service.update {
+            _ if spec.is_job() => None,
             // Its tasks are still being replaced or watched, and what they are did not change.
             Some(update) if !is_new && update.goes_on() => Some(update),
             _ if is_new || is_old => Some(Update::begun(stamp.index, stamp.at, cause, message)),

@@ -187,3 +187,24 @@ fn a_line_for_the_shell_is_given_to_one() {
     let again = spec(&read);
     assert_eq!(again["TaskTemplate"]["ContainerSpec"]["Healthcheck"]["Test"][0], "CMD-SHELL");
 }
+
+#[test]
+fn a_job_reads_with_swarms_defaults_and_as_it_is_shown() {
+    let never = Err("a job with MaxConcurrent 0 would never run");
+    for (mode, expected) in [
+        (json!({ "ReplicatedJob": {} }), Ok((Mode::ReplicatedJob, 1, 1))),
+        (json!({ "ReplicatedJob": { "MaxConcurrent": 3 } }), Ok((Mode::ReplicatedJob, 3, 3))),
+        (json!({ "ReplicatedJob": { "TotalCompletions": 3 } }), Ok((Mode::ReplicatedJob, 3, 1))),
+        (json!({ "ReplicatedJob": { "MaxConcurrent": 0, "TotalCompletions": 3 } }), never),
+        (json!({ "GlobalJob": {} }), Ok((Mode::GlobalJob, 0, 0))),
+        (json!({ "GlobalJob": {}, "Replicated": {} }), Err("must specify only one service mode")),
+    ] {
+        let task = json!({ "ContainerSpec": { "Image": "box" } });
+        let read = reread(&json!({ "Name": "job", "TaskTemplate": task, "Mode": mode }), None);
+        let found = read.as_ref().map(|job| (job.mode, job.replicas, job.max_concurrent));
+        assert_eq!(found.map_err(String::as_str), expected, "{mode}");
+        if let Ok(job) = read {
+            assert_eq!(reread(&spec(&job), None), Ok(job), "{mode}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::{spec, v1};
 use service_spec::message;
 use vault_core::access::{Kind, Rights, Verb};
-use vault_core::schedule::{obstacle, wanted_tasks};
+use vault_core::schedule::{JobProgress, obstacle, wanted_tasks};
 use vault_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use vault_core::state::State;
 use vault_core::task::TaskState;
@@ -24,6 +24,7 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
     };
     let tasks = state.tasks().of_service(service.id);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).count();
+    let job = service.spec.is_job().then(|| JobProgress::of(state, service));
     v1::Service {
         id: service.id.to_string(),
         version_index: service.meta.version_index,
@@ -33,7 +34,12 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
         running_tasks: u64::try_from(running).unwrap_or(u64::MAX),
         previous: service.previous.as_deref().map(spec_to),
         update: service.update.as_ref().map(message::status_to),
-        desired_tasks: wanted_tasks(state, service),
+        desired_tasks: job.map_or_else(|| wanted_tasks(state, service), |job| job.wanted),
+        job: job.map(|JobProgress { completed, failed, .. }| v1::JobRun {
+            iteration: service.spec_index,
+            completed,
+            failed,
+        }),
         obstacle: obstacle(state, service).unwrap_or_default(),
     }
 }

@@ -31,7 +31,7 @@ use vault_core::request::RequestId;
 use vault_core::root::{NodeTrust, Roots};
 use vault_core::seal::{Epoch, Kind, Sealed};
 use vault_core::service::{
-    GivenFile, Grant, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
+    GivenFile, Grant, Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
 use vault_core::state::{Restoring, State};
 use vault_core::task::{Held, Task, TaskState, TaskStatus};
@@ -121,7 +121,8 @@ pub(super) fn spec() -> ServiceSpec {
         labels: labels(),
         task: Arc::new(task),
         replicas: 3,
-        is_global: false,
+        mode: Mode::Replicated,
+        max_concurrent: 0,
         placement: Placement::default(),
         restart: RestartPolicy::default(),
         update: UpdateRules::default(),

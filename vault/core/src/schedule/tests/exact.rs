@@ -38,7 +38,8 @@ fn an_update_that_overtakes_another_leaves_no_gap_and_waits_for_nobody() {
 #[test]
 fn two_leaders_fill_no_slot_twice() {
     for (is_global, slot, other, expected) in [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)] {
-        let mut bench = Bench::with(2, ServiceSpec { is_global, ..replicated(1) });
+        let mut bench =
+            Bench::with(2, ServiceSpec { mode: Mode::of(is_global, false), ..replicated(1) });
         for (number, node) in [(1, 0), (2, other)] {
             let (id, service, node) = (task_id(number), Bench::service(), node_id(node));
             let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
@@ -91,7 +92,7 @@ fn a_service_that_becomes_global_keeps_none_of_its_numbered_tasks() {
         [(false, Active, 2), (true, Pause, 1), (true, Active, 2)]
     {
         bench.node(1, availability);
-        bench.update(1, |spec| ServiceSpec { is_global, ..spec });
+        bench.update(1, |spec| ServiceSpec { mode: Mode::of(is_global, false), ..spec });
         bench.calm(1);
         let slots: Vec<_> = bench.state.tasks().iter().map(|task| task.slot).collect();
         assert_eq!(slots.len(), expected, "{slots:?}");

@@ -140,7 +140,7 @@ fn a_node_whose_engine_does_not_answer_keeps_its_containers_and_gets_no_others()
 
 #[test]
 fn a_global_service_waits_for_each_engine_and_says_so() {
-    let mut bench = Bench::with_engines(NODES, ServiceSpec { is_global: true, ..image() });
+    let mut bench = Bench::with_engines(NODES, ServiceSpec { mode: Mode::Global, ..image() });
     bench.calm(0);
     assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
     bench.engine(1, Some(Timestamp::from_nanos(SECOND)));

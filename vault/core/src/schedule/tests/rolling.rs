@@ -181,7 +181,7 @@ fn tasks_of_a_lost_node_come_up_elsewhere_and_end_there_when_it_is_back() {
 #[test]
 fn a_global_service_has_one_task_on_each_node_that_fits() {
     let placement = placed(&["node.hostname!=host-2"], &[]);
-    let mut bench = Bench::with(4, ServiceSpec { is_global: true, placement, ..replicated(0) });
+    let mut bench = Bench::with(4, ServiceSpec { mode: Mode::Global, placement, ..replicated(0) });
     bench.calm(0);
     assert_eq!(bench.spread(4), [1, 1, 0, 1]);
     bench.node(3, Availability::Pause);

@@ -73,7 +73,7 @@ fn a_task_that_no_node_takes_is_missed_sooner_than_one_that_is_starting() {
     for (service, expected) in [
         (nowhere, [FINE, SHORT, SHORT]),
         (spec("web"), [FINE, FINE, SHORT]),
-        (ServiceSpec { is_global: true, ..spec("web") }, [FINE, FINE, SHORT]),
+        (ServiceSpec { mode: Mode::Global, ..spec("web") }, [FINE, FINE, SHORT]),
         (ServiceSpec { replicas: 0, ..spec("web") }, [FINE, FINE, FINE]),
     ] {
         let mut bench = Bench::with(1, service.clone());

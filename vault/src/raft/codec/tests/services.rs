@@ -82,6 +82,13 @@ fn directory_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) }), ..spec }
 }
 
+/// A command with limits, which came with feature level 12.
+fn limited_spec() -> ServiceSpec {
+    let spec = spec();
+    let limits = Limits { nano_cpus: 2_000_000, memory_bytes: 8 << 20, pids: 9 };
+    ServiceSpec { task: Arc::new(TaskSpec { limits, ..TaskSpec::clone(&spec.task) }), ..spec }
+}
+
 /// A container, which came with feature level 7.
 fn image_spec() -> ServiceSpec {
     let spec = spec();
@@ -148,8 +155,9 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let (id, service) = (TaskId::from_entropy([6; 17]), ServiceId::from_entropy([5; 17]));
     let node = NodeId::from_entropy([2; 17]);
     let new = NewTask { id, service, slot: 1, node, attempt: 2, beside: vec![id] };
-    let spec = Box::new(ServiceSpec { is_global: true, replicas: 0, ..spec() });
+    let spec = Box::new(ServiceSpec { mode: Mode::Global, replicas: 0, ..spec() });
     let update = UpdateService { id: service, expected: Some(4), spec };
+    let job = ServiceSpec { mode: Mode::ReplicatedJob, max_concurrent: 2, ..super::spec() };
     let turn = |turn| TaskChange::Turn(service, 3, turn);
     let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id)];
     turns.extend([Turn::Begin, Turn::Finish, Turn::Pause(id), Turn::GoBack(id)].map(turn));
@@ -160,6 +168,8 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("create-service-directories", Action::CreateService(service, Box::new(directory_spec()))),
         ("create-service-image", Action::CreateService(service, Box::new(image_spec()))),
         ("create-service-setup", Action::CreateService(service, Box::new(spec_with_options()))),
+        ("create-service-limits", Action::CreateService(service, Box::new(limited_spec()))),
+        ("create-service-job", Action::CreateService(service, Box::new(job))),
         ("change-tasks-beside", Action::ChangeTasks(turns)),
         ("update-service", Action::UpdateService(update)),
         ("rollback-service", Action::RollbackService(service, None)),

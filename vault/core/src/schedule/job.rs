@@ -1,0 +1,128 @@
+//! Jobs: each slot runs until a task has completed in it, or may not be tried again. The tasks that have ended are the only record
+//! of that, so the last one of a slot is never forgotten while the job is there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::place::{Load, Standing, standing, wanted_tasks};
+use super::{Planner, Slot, restart};
+use crate::id::NodeId;
+use crate::service::{Service, ServiceSpec};
+use crate::state::State;
+use crate::task::{Task, TaskState};
+
+/// How far one slot is, in the current run of its job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// It has had no task.
+    Open,
+    /// Its task runs, or the next try is waited for.
+    Active,
+    Completed,
+    /// Its task failed, and the rules for restarts allow no other.
+    Failed,
+}
+
+/// Of a slot's tasks, from the oldest to the newest.
+fn stage(job: &Service, tasks: &[&Arc<Task>]) -> Stage {
+    let current = || tasks.iter().filter(|task| task.spec_index == job.spec_index);
+    let is_last = |task: &Task| restart::after(task, &job.spec.restart_rules(), 0).is_none();
+    // Any of them: a node that was given up may say later that its task did complete.
+    if current().any(|task| task.status.state == TaskState::Complete) {
+        return Stage::Completed;
+    }
+    match current().next_back() {
+        None => Stage::Open,
+        Some(task) if task.status.state.has_ended() && is_last(task) => Stage::Failed,
+        Some(_) => Stage::Active,
+    }
+}
+
+/// How far the current run of a job is, in slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobProgress {
+    pub wanted: u64,
+    pub completed: u64,
+    /// They are not tried again.
+    pub failed: u64,
+}
+
+impl JobProgress {
+    pub fn of(state: &State, job: &Service) -> Self {
+        let mut slots: BTreeMap<(u64, Option<NodeId>), Vec<&Arc<Task>>> = BTreeMap::new();
+        for task in state.tasks().of_service(job.id) {
+            let node = job.spec.is_global().then_some(task.node);
+            slots.entry((task.slot, node)).or_default().push(task);
+        }
+        let moment = (state.clock(), state.level());
+        let takes = |id| {
+            standing(state.node(id).map(Arc::as_ref), Some(&job.spec), moment) == Standing::Takes
+        };
+        let mut progress = Self { wanted: wanted_tasks(state, job), ..Self::default() };
+        for ((_, node), mut tasks) in slots {
+            tasks.sort_by_key(|task| (task.created_index, task.id));
+            let stage = stage(job, &tasks);
+            let runs = tasks
+                .iter()
+                .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
+            // A node that takes no new tasks still counts for what it did, or does.
+            let is_beside = node.is_some_and(|node| !takes(node))
+                && (runs || [Stage::Completed, Stage::Failed].contains(&stage));
+            for (count, counts) in [
+                (&mut progress.wanted, is_beside),
+                (&mut progress.completed, stage == Stage::Completed),
+                (&mut progress.failed, stage == Stage::Failed),
+            ] {
+                *count = count.saturating_add(counts.into());
+            }
+        }
+        progress
+    }
+
+    /// How many tasks are to run now.
+    pub(super) fn to_run(self, spec: &ServiceSpec) -> u64 {
+        let left = self.wanted.saturating_sub(self.completed).saturating_sub(self.failed);
+        if spec.is_global() { left } else { left.min(spec.concurrency()) }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Slots begin in their order. Tasks of an earlier run are stopped, and count as running until they have ended.
+    pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], own: &mut Load) {
+        let is_busy = |slot: &&Slot<'_>| {
+            stage(job, &slot.tasks) == Stage::Active
+                || slot.live().any(|task| self.standing(job, task.node) != Standing::Lost)
+        };
+        let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
+        let most = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
+        let mut room = most.saturating_sub(busy);
+        for slot in slots {
+            self.trim(job, &slot.tasks);
+            let (staying, is_ending) = self.sort_out(job, slot);
+            for task in &staying {
+                self.stop_if_old(job, task);
+            }
+            if !staying.is_empty() || is_ending {
+                continue;
+            }
+            match stage(job, &slot.tasks) {
+                Stage::Active => drop(self.fill(job, slot, own)),
+                Stage::Open if room > 0 => {
+                    room = room.saturating_sub(self.fill(job, slot, own).into());
+                }
+                Stage::Open | Stage::Completed | Stage::Failed => {}
+            }
+        }
+    }
+
+    fn stop_if_old(&mut self, job: &Service, task: &Task) {
+        if task.spec_index != job.spec_index || self.standing(job, task.node) == Standing::Misfits {
+            self.desire(task, TaskState::Shutdown);
+        }
+    }
+}
+
+/// Whether it is what says that a job's slot has completed.
+pub(super) fn is_record(of: &Service, task: &Task) -> bool {
+    of.spec.is_job() && task.spec_index == of.spec_index && task.status.state == TaskState::Complete
+}

@@ -1,0 +1,145 @@
+//! Jobs: what has completed is not run again, unless the job is updated.
+
+use super::*;
+use crate::service::{RestartCondition, RestartPolicy, SpecError, UpdateRules};
+
+const LATER: u64 = 1_000 * SECOND;
+
+fn job(replicas: u64, max_concurrent: u64) -> ServiceSpec {
+    ServiceSpec { mode: Mode::ReplicatedJob, replicas, max_concurrent, ..spec("web") }
+}
+
+impl Bench {
+    /// The tasks that have not ended, by their slots.
+    fn running(&self) -> Vec<(u64, TaskId)> {
+        let live = self.state.tasks().iter().filter(|task| !task.status.state.has_ended());
+        let mut live: Vec<_> = live.map(|task| (task.slot, task.id)).collect();
+        live.sort_unstable();
+        live
+    }
+
+    fn running_slots(&self) -> Vec<u64> {
+        self.running().into_iter().map(|(slot, _)| slot).collect()
+    }
+
+    fn end_all(&mut self, ns: u64, state: TaskState) {
+        for (_, task) in self.running() {
+            self.report(ns, task, state);
+        }
+        self.settle(ns);
+    }
+
+    fn job(&self) -> &Service {
+        self.state.services().get(Self::service().object()).unwrap()
+    }
+
+    /// Wanted, completed, failed.
+    fn counts(&self) -> [u64; 3] {
+        let JobProgress { wanted, completed, failed } = JobProgress::of(&self.state, self.job());
+        [wanted, completed, failed]
+    }
+}
+
+#[test]
+fn a_job_runs_so_many_tasks_at_once_and_each_slot_until_it_has_completed() {
+    let mut bench = Bench::with(2, job(5, 2));
+    bench.settle(0);
+    for (slots, completed) in [(&[1, 2][..], 0), (&[3, 4], 2), (&[5], 4), (&[], 5)] {
+        assert_eq!((bench.running_slots(), bench.counts()), (slots.to_vec(), [5, completed, 0]));
+        let now = Timestamp::from_nanos(LATER);
+        assert_eq!(troubles(&bench.state, now), ServiceTroubles::default(), "{slots:?}");
+        bench.calm(SECOND);
+        bench.end_all(SECOND, TaskState::Complete);
+    }
+    assert_eq!(bench.settle(LATER), Plan::default());
+    assert_eq!(bench.state.tasks().len(), 5);
+}
+
+#[test]
+fn a_failed_task_keeps_its_turn_until_the_rules_for_restarts_give_it_up() {
+    let restart = RestartPolicy { attempts_max: 1, ..RestartPolicy::default() };
+    let mut bench = Bench::with(1, ServiceSpec { restart, ..job(2, 1) });
+    bench.settle(0);
+    bench.end_all(0, TaskState::Failed);
+    assert_eq!((bench.running_slots(), bench.counts()), (vec![], [2, 0, 0]));
+    bench.settle(LATER);
+    assert_eq!(bench.running_slots(), [1]);
+    bench.end_all(LATER, TaskState::Failed);
+    assert_eq!((bench.running_slots(), bench.counts()), (vec![2], [2, 0, 1]));
+}
+
+#[test]
+fn an_update_stops_a_job_and_runs_it_again_even_if_nothing_changed() {
+    let mut bench = Bench::with(1, job(2, 1));
+    bench.settle(0);
+    bench.end_all(0, TaskState::Complete);
+    let before = bench.running();
+    bench.update(SECOND, |spec| spec);
+    bench.settle(SECOND);
+    assert_eq!((bench.running(), bench.counts()), (before, [2, 0, 0]), "never two at once");
+    bench.calm(SECOND);
+    assert_eq!((bench.running_slots(), bench.job().update.clone()), (vec![1], None));
+}
+
+#[test]
+fn a_global_job_does_not_run_again_on_a_node_that_was_away() {
+    let mut bench = Bench::with(2, ServiceSpec { mode: Mode::GlobalJob, ..job(0, 0) });
+    bench.settle(0);
+    assert_eq!(bench.running_slots(), [0, 0]);
+    bench.end_all(0, TaskState::Complete);
+    for availability in [Availability::Drain, Availability::Active] {
+        bench.node(1, availability);
+        bench.settle(LATER);
+        assert_eq!((bench.running(), bench.counts()), (vec![], [2, 2, 0]), "{availability:?}");
+    }
+}
+
+#[test]
+fn a_task_of_a_job_that_its_node_lets_go_is_run_elsewhere_whatever_the_rules_say() {
+    let restart = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
+    let mut bench = Bench::with(2, ServiceSpec { restart, ..job(2, 0) });
+    bench.calm(0);
+    bench.node(1, Availability::Drain);
+    bench.calm(SECOND);
+    assert_eq!((bench.running_slots(), bench.counts()), (vec![1, 2], [2, 0, 0]));
+}
+
+#[test]
+fn a_job_that_has_completed_does_not_run_again_after_a_restore() {
+    let mut bench = Bench::with(1, job(2, 1));
+    bench.settle(0);
+    bench.end_all(0, TaskState::Complete);
+    let node = Node::clone(bench.state.nodes().next().unwrap());
+    bench.state = bench.state.clone().alone(node);
+    bench.settle(LATER);
+    assert_eq!((bench.running_slots(), bench.counts()), (vec![2], [2, 1, 0]));
+}
+
+#[test]
+fn a_job_that_is_over_waits_for_no_node() {
+    let mut bench = Bench::with(1, job(2, 1));
+    bench.settle(0);
+    let id = bench.state.nodes().next().unwrap().id;
+    let set = |bench: &mut Bench, availability| {
+        let availability = Some(availability);
+        let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
+        bench.apply(0, Action::UpdateNode(update));
+    };
+    for waits in [true, false] {
+        set(&mut bench, Availability::Active);
+        bench.settle(0);
+        set(&mut bench, Availability::Pause);
+        bench.end_all(0, TaskState::Complete);
+        assert_eq!(obstacle(&bench.state, bench.job()).is_some(), waits);
+        let troubles = troubles(&bench.state, Timestamp::from_nanos(LATER));
+        assert_eq!(!troubles.short.is_empty(), waits);
+    }
+}
+
+#[test]
+fn settings_that_do_not_fit_the_mode_are_refused() {
+    let update = UpdateRules { parallelism: 2, ..UpdateRules::default() };
+    assert_eq!(ServiceSpec { update, ..job(1, 0) }.checked(), Err(SpecError::JobRollout));
+    let endless = ServiceSpec { mode: Mode::Replicated, ..job(2, 1) };
+    assert_eq!(endless.checked(), Err(SpecError::NoReplicatedJob));
+}
