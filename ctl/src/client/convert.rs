@@ -154,6 +154,8 @@ pub(super) fn task(wire: v1::Task) -> Result<Task, CallError> {
         exit_code: wire.exit_code,
         command: wire.command,
         is_outdated: wire.is_outdated,
+        // It is only shown.
+        container: wire.container.and_then(|one| service_spec::message::container_from(one).ok()),
     })
 }
 

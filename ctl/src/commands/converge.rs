@@ -203,6 +203,7 @@ mod tests {
             exit_code: None,
             command: String::new(),
             is_outdated: false,
+            container: None,
         }
     }
 

@@ -209,6 +209,7 @@ mod tests {
             exit_code,
             command: String::new(),
             is_outdated: false,
+            container: None,
         };
         let not_started = |why: &str, code| Err(RunError::NotStarted(why.to_owned(), code));
         for (tasks, is_stopped, expected) in [

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use service_spec::Service;
 use vault_core::filter::Pairs;
+use vault_core::service::Word;
 
 use crate::args::TaskListArgs;
 use crate::client::CallError;
@@ -23,6 +24,7 @@ use crate::listing::Column;
 use crate::listing::Format;
 use crate::listing::Listing;
 use crate::listing::Row;
+use crate::listing::hidden;
 use crate::listing::shown;
 use crate::natural;
 use crate::objects::Labels;
@@ -39,6 +41,8 @@ const COLUMNS: &[Column] = &[
     shown("DesiredState", "DESIRED STATE"),
     shown("CurrentState", "CURRENT STATE"),
     shown("Error", "ERROR"),
+    shown("Ports", "PORTS"),
+    hidden("ContainerID", "CONTAINER ID"),
 ];
 
 /// Characters of an error in a list, without its quotes.
@@ -129,6 +133,7 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         exit_code: None,
         command: started(spec),
         is_outdated: false,
+        container: None,
     };
     (1..=spec.replicas).filter(|slot| !taken.contains(slot)).map(task).collect()
 }
@@ -183,6 +188,9 @@ fn row(task: &Task, name: String, look: &Look) -> Row {
         "" => FORGOTTEN.to_owned(),
         command => quoted(&cut(command, SHORT_COMMAND)),
     };
+    let ports = task.container.iter().flat_map(|container| &container.ports);
+    let ports =
+        ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
     let cells = vec![
         if look.no_trunc { task.id.clone() } else { short_id(&task.id) },
         name,
@@ -191,6 +199,8 @@ fn row(task: &Task, name: String, look: &Look) -> Row {
         task.desired.word().to_owned(),
         state,
         if error.is_empty() { error } else { quoted(&error) },
+        ports.collect::<Vec<_>>().join(","),
+        task.container.as_ref().map_or_else(String::new, |container| container.id.clone()),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
@@ -220,6 +230,7 @@ mod tests {
             exit_code: None,
             command: "sleep 1".to_owned(),
             is_outdated: false,
+            container: None,
         }
     }
 
@@ -238,12 +249,13 @@ mod tests {
         let look = Look { now: 100 * SEC, no_trunc: false, indent: true };
         let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &look) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
+        let none = " ".repeat(error.chars().count());
         let expected = format!(
-            "ID             NAME        COMMAND     NODE      DESIRED STATE   CURRENT STATE               ERROR\n\
-             aaaaaaaaaaaa   web.1       \"sleep 1\"   host      Running         Running 3 seconds ago       \n\
-             dddddddddddd    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}\n\
-             cccccccccccc    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}\n\
-             bbbbbbbbbbbb   web.2       \"sleep 1\"   host      Running         Running 50 seconds ago      \n"
+            "ID             NAME        COMMAND     NODE      DESIRED STATE   CURRENT STATE               ERROR                              PORTS\n\
+             aaaaaaaaaaaa   web.1       \"sleep 1\"   host      Running         Running 3 seconds ago       {none}   \n\
+             dddddddddddd    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}   \n\
+             cccccccccccc    \\_ web.1   \"sleep 1\"   host      Shutdown        Failed about a minute ago   {error}   \n\
+             bbbbbbbbbbbb   web.2       \"sleep 1\"   host      Running         Running 50 seconds ago      {none}   \n"
         );
         assert_eq!(listing.render(&Format::Table), Ok(expected));
     }
@@ -287,7 +299,7 @@ mod tests {
         all.extend(more);
         let rows = rows_of(all, &Look { now: 100 * SEC, no_trunc: false, indent: true });
         let expected = ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{why}\"")];
-        assert_eq!(rows[1].cells, expected);
+        assert_eq!(rows[1].cells[..expected.len()], expected);
         assert_eq!(rows[2].cells[1], " \\_ web.2");
     }
 

@@ -321,6 +321,7 @@ mod tests {
             exit_code: None,
             command: COMMAND.join(" "),
             is_outdated: false,
+            container: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Tasks, as the daemon's answers say them.
 
+use vault_core::task::ContainerStatus;
 use vault_core::task::TaskState;
 
 pub(crate) struct Task {
@@ -17,6 +18,7 @@ pub(crate) struct Task {
     pub(crate) command: String,
     /// It runs by an earlier specification.
     pub(crate) is_outdated: bool,
+    pub(crate) container: Option<ContainerStatus>,
 }
 
 impl Task {

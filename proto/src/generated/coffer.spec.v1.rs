@@ -315,6 +315,14 @@ pub struct Port {
     #[prost(bool, tag = "4")]
     pub is_mesh: bool,
 }
+/// A task's container, as its node's engine knows it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ContainerStatus {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub ports: ::prost::alloc::vec::Vec<Port>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ulimit {
     #[prost(string, tag = "1")]

@@ -1621,7 +1621,7 @@ pub struct FormerTask {
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatus {
     #[prost(int32, tag = "1")]
     pub state: i32,
@@ -1631,6 +1631,9 @@ pub struct TaskStatus {
     pub error: ::prost::alloc::string::String,
     #[prost(int32, optional, tag = "4")]
     pub exit_code: ::core::option::Option<i32>,
+    /// Passed over below feature level 13.
+    #[prost(message, optional, tag = "5")]
+    pub container: ::core::option::Option<super::super::spec::v1::ContainerStatus>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {

@@ -5470,7 +5470,7 @@ pub struct ListTasksRequest {
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Task {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -5503,6 +5503,9 @@ pub struct Task {
     pub service_name: ::prost::alloc::string::String,
     #[prost(int64, tag = "14")]
     pub created_at: i64,
+    /// Absent for a command, and until the container is there. Its ports, while it runs.
+    #[prost(message, optional, tag = "15")]
+    pub container: ::core::option::Option<super::spec::v1::ContainerStatus>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListTasksResponse {

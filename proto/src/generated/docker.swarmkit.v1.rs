@@ -1191,7 +1191,7 @@ pub struct HeldVersion {
     #[prost(uint32, tag = "2")]
     pub version: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatus {
     /// Swarm's number.
     #[prost(int32, tag = "2")]
@@ -1200,9 +1200,18 @@ pub struct TaskStatus {
     pub err: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
     pub container: ::core::option::Option<ContainerStatus>,
+    #[prost(message, optional, tag = "6")]
+    pub port_status: ::core::option::Option<PortStatus>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PortStatus {
+    #[prost(message, repeated, tag = "1")]
+    pub ports: ::prost::alloc::vec::Vec<PortConfig>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContainerStatus {
+    #[prost(string, tag = "1")]
+    pub container_id: ::prost::alloc::string::String,
     #[prost(int32, tag = "3")]
     pub exit_code: i32,
 }

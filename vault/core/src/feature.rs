@@ -86,6 +86,9 @@ pub const COMMAND_LIMITS: Level = Level(12);
 /// Since when services may be jobs.
 const JOBS: Level = Level(13);
 
+/// Since when tasks are known with the ID and the ports of their containers.
+pub const CONTAINER_IDS: Level = Level(13);
+
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

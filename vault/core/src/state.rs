@@ -374,7 +374,7 @@ impl State {
                 task.map(|task| {
                     let error = "its node is gone".to_owned();
                     let (state, at, exit_code) = (TaskState::Orphaned, stamp.at, None);
-                    let status = TaskStatus { state, at, error, exit_code };
+                    let status = TaskStatus { state, at, error, exit_code, ..task.status.clone() };
                     Task { status, held: Vec::new(), ..Task::clone(task) }
                 })
             }
@@ -417,7 +417,7 @@ impl State {
             slot,
             node,
             spec_index: service.spec_index,
-            status: TaskStatus { state, at, error, exit_code },
+            status: TaskStatus { state, at, error, exit_code, container: None },
             started: None,
             attempt,
             desired: TaskState::Running,
@@ -442,7 +442,9 @@ impl State {
             after.started = Some(stamp.at);
         }
         if has_moved {
-            after.status = TaskStatus { at: stamp.at, ..status };
+            let container = self.container_of(before, &status);
+            let container = container.or_else(|| before.status.container.clone());
+            after.status = TaskStatus { at: stamp.at, container, ..status };
             let cut = after.status.error.floor_char_boundary(TASK_ERROR_BYTES_MAX);
             after.status.error.truncate(cut);
             self.workload_index = stamp.index;

@@ -1,8 +1,14 @@
 //! A task: one instance of a service on one node, and how far it got.
 
+use std::sync::Arc;
+
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::labels::Labels;
+use crate::service::Port;
 use crate::time::Timestamp;
+
+/// Docker's IDs are 256 bits in hexadecimal digits.
+const CONTAINER_ID_BYTES: usize = 64;
 
 /// What a task may know of itself, and its node says of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +106,33 @@ pub struct TaskStatus {
     pub error: String,
     /// How its command ended, if it did.
     pub exit_code: Option<i32>,
+    /// Once there is one. A later report that does not name it leaves it as it is.
+    pub container: Option<Arc<ContainerStatus>>,
+}
+
+/// A task's container, as its node's engine knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ContainerStatus {
+    pub id: String,
+    /// With the numbers that the engine picked.
+    pub ports: Vec<Port>,
+}
+
+impl ContainerStatus {
+    /// As much of a node's word as can be true of a container with these ports: it is kept, and shown on terminals.
+    pub(crate) fn within(&self, asked: &[Port]) -> Option<Self> {
+        let is_id = self.id.len() == CONTAINER_ID_BYTES
+            && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_asked = |port: &&Port| {
+            asked.iter().any(|one| (one.protocol, one.target) == (port.protocol, port.target))
+        };
+        let mut ports: Vec<_> = self.ports.iter().filter(is_asked).copied().collect();
+        // Engines name each once for IPv4 and once for IPv6.
+        ports.sort_by_key(|port| (port.published, port.protocol));
+        ports.dedup();
+        ports.truncate(asked.len());
+        is_id.then(|| Self { id: self.id.clone(), ports })
+    }
 }
 
 /// One version that a task has: in its files, or on its way there.
@@ -139,6 +172,21 @@ pub struct Task {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::Protocol;
+
+    #[test]
+    fn of_a_container_no_more_is_kept_than_its_task_can_have() {
+        let port =
+            |target, published| Port { protocol: Protocol::Tcp, target, published, is_mesh: false };
+        let asked = [port(80, 0)];
+        let said =
+            |id: &str, ports: &[Port]| ContainerStatus { id: id.repeat(64), ports: ports.to_vec() };
+        let many = said("a", &[port(81, 1), port(80, 2), port(80, 2), port(80, 3)]);
+        assert_eq!(many.within(&asked), Some(said("a", &[port(80, 2)])));
+        for id in ["", "aa", "\x1b"] {
+            assert_eq!(said(id, &[]).within(&asked), None, "{id:?}");
+        }
+    }
 
     #[test]
     fn states_are_ordered_by_their_numbers() {

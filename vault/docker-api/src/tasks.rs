@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1;
 use serde_json::{Value, json};
-use service_spec::{Service, docker};
+use service_spec::{Service, docker, message};
 use vault_core::task::TaskState;
 
 use crate::Backend;
@@ -123,6 +123,13 @@ impl Shown {
             "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
             "PortStatus": {},
         });
+        if let Some(Ok(container)) = task.container.clone().map(message::container_from) {
+            status["ContainerStatus"]["ContainerID"] = container.id.into();
+            if !container.ports.is_empty() {
+                status["PortStatus"]["Ports"] =
+                    container.ports.into_iter().map(docker::port).collect();
+            }
+        }
         if !task.error.is_empty() {
             status["Err"] = task.error.as_str().into();
         }

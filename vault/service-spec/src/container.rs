@@ -8,6 +8,7 @@ use vault_core::service::{
     ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges, Protocol, Reserved,
     Source, TaskSpec, Ulimit, Volume, Word,
 };
+use vault_core::task::ContainerStatus;
 
 use crate::fields::{filled, unless_0};
 use crate::given::{Given, GivenError, bad};
@@ -17,12 +18,6 @@ use crate::message_error::{MessageError, word};
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
     let ContainerOptions { labels, mounts, network, ports, limits, reserved, .. } = options;
     let ContainerOptions { privileges, dns, sysctls, ulimits, is_read_only, .. } = options;
-    let port = |port: &Port| spec::Port {
-        protocol: port.protocol.number(),
-        target: port.target.into(),
-        published: port.published.into(),
-        is_mesh: port.is_mesh,
-    };
     let ulimit = |ulimit: &Ulimit| {
         let Ulimit { name, soft, hard } = ulimit.clone();
         spec::Ulimit { name, soft, hard }
@@ -31,7 +26,7 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
         labels: labels.as_map().clone(),
         mounts: mounts.iter().map(mount_message).collect(),
         network: network.number(),
-        ports: ports.iter().map(port).collect(),
+        ports: ports.iter().copied().map(port_message).collect(),
         limit_nano_cpus: limits.nano_cpus,
         limit_memory_bytes: limits.memory_bytes,
         limit_pids: limits.pids,
@@ -95,6 +90,26 @@ pub(super) fn from_message(
 fn ulimit_from_message(ulimit: spec::Ulimit) -> Ulimit {
     let spec::Ulimit { name, soft, hard } = ulimit;
     Ulimit { name, soft, hard }
+}
+
+/// A task's container, for the log and for calls.
+pub fn container_to(container: &ContainerStatus) -> spec::ContainerStatus {
+    let ports = container.ports.iter().copied().map(port_message).collect();
+    spec::ContainerStatus { id: container.id.clone(), ports }
+}
+
+pub fn container_from(container: spec::ContainerStatus) -> Result<ContainerStatus, MessageError> {
+    let ports = container.ports.iter().map(port_from_message).collect::<Result<_, _>>()?;
+    Ok(ContainerStatus { id: container.id, ports })
+}
+
+fn port_message(port: Port) -> spec::Port {
+    spec::Port {
+        protocol: port.protocol.number(),
+        target: port.target.into(),
+        published: port.published.into(),
+        is_mesh: port.is_mesh,
+    }
 }
 
 fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
@@ -414,13 +429,15 @@ pub(super) fn endpoint(task: &TaskSpec) -> Value {
 }
 
 pub(super) fn ports(task: &TaskSpec) -> Value {
-    let port = |port: &Port| {
-        json!({
-            "Protocol": port.protocol.word(),
-            "TargetPort": port.target,
-            "PublishedPort": port.published,
-            "PublishMode": if port.is_mesh { "ingress" } else { "host" },
-        })
-    };
-    task.image.iter().flat_map(|image| &image.options.ports).map(port).collect()
+    task.image.iter().flat_map(|image| &image.options.ports).copied().map(port).collect()
+}
+
+/// The same for a service and for a task.
+pub fn port(port: Port) -> Value {
+    filled(vec![
+        ("Protocol", port.protocol.word().into()),
+        ("TargetPort", port.target.into()),
+        ("PublishedPort", unless_0(port.published.into())),
+        ("PublishMode", if port.is_mesh { "ingress" } else { "host" }.into()),
+    ])
 }

@@ -17,7 +17,7 @@ use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionLabel, VersionRef};
 
 use crate::container;
-pub use crate::container::{mount, ulimit};
+pub use crate::container::{mount, port, ulimit};
 use crate::fields::{filled, unless_0};
 use crate::given::{Given, GivenError, bad};
 use crate::service::Service;

@@ -17,6 +17,7 @@ use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionRef};
 
 use crate::container;
+pub use crate::container::{container_from, container_to};
 pub use crate::message_error::MessageError;
 use crate::message_error::word;
 

@@ -19,7 +19,7 @@ use vault_core::versioned::Class;
 use vault_memory::Guarded;
 
 use super::Value;
-use crate::client::wire::nanos_of;
+use crate::client::wire::{nanos_of, port_to};
 use service_spec::message::task_of_bytes;
 
 /// One part of what a manager says. `None`: it is over.
@@ -140,13 +140,21 @@ impl Reporter {
 
 fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
-    let held = report.held.iter().flatten();
+    let (held, container) = (report.held.iter().flatten(), status.container.as_ref());
+    // With the container comes an exit code: an end without one must not be taken for a good one.
+    let is_told = status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
     swarmkit::TaskStatusUpdate {
         task_id: report.task.to_string(),
         status: Some(swarmkit::TaskStatus {
             state: status.state.number(),
             err: status.error.clone(),
-            container: status.exit_code.map(|exit_code| swarmkit::ContainerStatus { exit_code }),
+            container: is_told.then(|| swarmkit::ContainerStatus {
+                container_id: container.map_or_else(String::new, |known| known.id.clone()),
+                exit_code: status.exit_code.unwrap_or(0),
+            }),
+            port_status: container.map(|known| swarmkit::PortStatus {
+                ports: known.ports.iter().copied().map(port_to).collect(),
+            }),
         }),
         coffer_held: held
             .map(|held| swarmkit::HeldVersion {

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use vault_core::command::{Action, TaskReport};
 use vault_core::id::{NodeId, TaskId};
 use vault_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
-use vault_core::task::{Held, TaskState, TaskStatus};
+use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 
 use super::work::{self, Work};
 use super::worker::Worker;
@@ -104,14 +104,23 @@ enum Item {
 
 /// The way to report. Copies report to the same side, in order.
 #[derive(Clone)]
-pub(super) struct Reports(mpsc::UnboundedSender<Item>);
+pub(super) struct Reports {
+    items: mpsc::UnboundedSender<Item>,
+    /// It is named in each report: of several, a manager may take the last alone.
+    container: Option<Arc<ContainerStatus>>,
+}
 
 impl Reports {
     pub(super) fn start(seat: Seat) -> Self {
         // Bounded by the tasks of this node: each has a handful of states in its life.
         let (sender, receiver) = mpsc::unbounded_channel();
         tokio::spawn(forward(seat, receiver));
-        Self(sender)
+        Self { items: sender, container: None }
+    }
+
+    /// From now on this copy reports of a task that has this container.
+    pub(super) fn name_container(&mut self, container: Option<ContainerStatus>) {
+        self.container = container.map(Arc::new);
     }
 
     /// The task runs, or is about to, and holds just these, as of the last change of values that was `seen`.
@@ -130,22 +139,23 @@ impl Reports {
         self.send(TaskReport { task, status: status(state, error, code), held: None, seen: 0 });
     }
 
-    fn send(&self, report: TaskReport) {
+    fn send(&self, mut report: TaskReport) {
+        report.status.container.clone_from(&self.container);
         // The receiver goes only when the process does.
-        self.0.send(Item::Report(report)).ok();
+        self.items.send(Item::Report(report)).ok();
     }
 
     /// Waits until everything said so far was taken. Whether it was, for that may take long.
     pub(super) async fn flush(&self) -> bool {
         let (sender, flushed) = oneshot::channel();
         // The receiver goes only when the process does.
-        self.0.send(Item::Flush(sender)).is_err()
+        self.items.send(Item::Flush(sender)).is_err()
             || tokio::time::timeout(FLUSH_PATIENCE, flushed).await.is_ok()
     }
 }
 
 fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
-    TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code }
+    TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
 async fn forward(seat: Seat, mut items: mpsc::UnboundedReceiver<Item>) {

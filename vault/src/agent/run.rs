@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use vault_core::assignment::Facts;
 use vault_core::id::TaskId;
 use vault_core::service::{Delivery, Follow, Health, Signal, Stop, TaskSpec};
-use vault_core::task::TaskState;
+use vault_core::task::{ContainerStatus, TaskState};
 use vault_core::template::Effort;
 use vault_core::volume::VOLUME_LABEL;
 
@@ -113,6 +113,8 @@ pub(super) struct Begun {
     pub ties: Option<Ties>,
     /// What its image says of that, where its service says nothing.
     pub own_health: Option<Health>,
+    /// If it was just started, and is one.
+    pub container: Option<ContainerStatus>,
 }
 
 impl Job {
@@ -128,6 +130,7 @@ impl Job {
         let _ours = self.containers.as_ref().map(|containers| containers.have(id));
         let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
         let Some(mut begun) = begun else { return };
+        self.reports.name_container(begun.container.take());
         if let Some(health) = begun.own_health.take() {
             // As if the service had said it: the next daemon is to know, too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
@@ -280,7 +283,7 @@ impl Job {
         *versions = record.versions;
         let running = RunningTask::go_on(&ties, record.init_pid).map_err(RunError::Admit)?;
         tracing::info!(task = %self.task, "the task continues under this daemon");
-        Ok(Begun { delivered, running, ties: Some(ties), own_health: None })
+        Ok(Begun { delivered, running, ties: Some(ties), own_health: None, container: None })
     }
 
     /// Leaves the task with the supervisor as it is now.

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use fusefs::{Inside, PidNamespace};
 use tokio::sync::watch;
 use vault_core::assignment::Assignment;
-use vault_core::service::{ContainerOptions, Delivery, Grant, Hostname, Image, RunAs, TaskSpec};
+use vault_core::service::{
+    ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, TaskSpec,
+};
+use vault_core::task::ContainerStatus;
 
 use super::containers::WAY;
 use super::delivery::Reader;
@@ -52,7 +55,7 @@ impl Job {
         versions.mark_shown();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
         let (delivered, env) = (DeliveredFiles { secrets, configs }, filler.env()?);
-        let mut own_health = None;
+        let (mut own_health, mut started) = (None, None);
         let mut running = match &self.spec.image {
             None => self.command(env, hostname, mounts, &delivered).await?,
             Some(image) => {
@@ -65,7 +68,10 @@ impl Job {
                 // Its image may have taken an hour to come.
                 let now = Arc::clone(&works.borrow());
                 self.catch_up(&now, &delivered, versions)?;
-                self.start_container(made, &delivered).await?
+                let id = made.id().to_owned();
+                let running = self.start_container(made, &delivered).await?;
+                started = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
+                running
             }
         };
         let ties = self.setup.supervisor.is_there().then(|| running.ties()).transpose();
@@ -73,7 +79,7 @@ impl Job {
             tracing::warn!(task = %self.task, %error, "the task will stop with this daemon");
             None
         });
-        Ok(Begun { delivered, running, ties, own_health })
+        Ok(Begun { delivered, running, ties, own_health, container: started })
     }
 
     async fn command(
@@ -175,6 +181,14 @@ impl Job {
             files.admit(&namespace.into()).map_err(RunError::Admit)?;
         }
         Ok(running)
+    }
+
+    /// They are only shown: a task runs whether they are known or not.
+    async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
+        let Some(all) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
+            return Vec::new();
+        };
+        all.engine.ports(container).await.unwrap_or_default()
     }
 
     /// Shows a task that has not begun what it is to read by now.

@@ -245,6 +245,12 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     let is_to_complete =
         task.desired == TaskState::Running && service.is_some_and(|of| of.spec.is_job());
     let desired = if is_to_complete { TaskState::Complete } else { task.desired };
+    let mut container = task.status.container.as_deref().map(service_spec::message::container_to);
+    if let Some(container) =
+        container.as_mut().filter(|_| task.status.state.has_ended() || !is_read)
+    {
+        container.ports.clear();
+    }
     v1::Task {
         id: task.id.to_string(),
         service_id: task.service.to_string(),
@@ -261,6 +267,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
             HIDDEN.to_owned()
         },
         exit_code: task.status.exit_code,
+        container,
         command: spec.map_or_else(String::new, |spec| shown_command(spec, is_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,

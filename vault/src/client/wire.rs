@@ -1,6 +1,7 @@
-//! Times and numbers as the messages of nodes have them.
+//! Times, numbers and ports as the messages of nodes have them.
 
 use proto::swarmkit;
+use vault_core::service::{Port, Protocol, Word};
 
 /// A time of nodes' protocol.
 pub(crate) fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
@@ -39,4 +40,25 @@ mod tests {
         assert_eq!(tail_from(5), None);
         assert_eq!(tail_from(i64::MIN), None);
     }
+}
+
+/// A port of the node's own address, in Swarm's words.
+pub(crate) fn port_to(port: Port) -> swarmkit::PortConfig {
+    const HOST_MODE: i32 = 1;
+    swarmkit::PortConfig {
+        protocol: i32::try_from(port.protocol.number()).unwrap_or(i32::MAX),
+        target_port: port.target.into(),
+        published_port: port.published.into(),
+        publish_mode: HOST_MODE,
+    }
+}
+
+/// Nothing of what is no port.
+pub(crate) fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
+    Some(Port {
+        protocol: Protocol::of_number(port.protocol.try_into().ok()?)?,
+        target: port.target_port.try_into().ok()?,
+        published: port.published_port.try_into().ok()?,
+        is_mesh: false,
+    })
 }

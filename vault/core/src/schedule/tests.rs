@@ -14,7 +14,7 @@ use crate::service::tests::{grant, granting, image, spec, with};
 use crate::service::{Mode, Placement, Port, Protocol, ServiceSpec, TICKET_LABEL};
 use crate::settings::SettingsChange;
 use crate::state::State;
-use crate::task::TaskStatus;
+use crate::task::{ContainerStatus, TaskStatus};
 
 mod exact;
 mod jobs;
@@ -100,7 +100,8 @@ impl Bench {
 
     fn report_all(&mut self, ns: u64, tasks: &[TaskId], state: TaskState) {
         let at = Timestamp::from_nanos(ns);
-        let status = TaskStatus { state, at, error: String::new(), exit_code: None };
+        let status =
+            TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
         let report =
             |task: &TaskId| TaskReport { task: *task, status: status.clone(), held: None, seen: 0 };
         let node = self.state.tasks().get(tasks[0]).unwrap().node;
@@ -356,6 +357,7 @@ fn a_state_only_grows_and_only_by_the_tasks_own_node() {
         at: Timestamp::default(),
         error: String::new(),
         exit_code: None,
+        container: None,
     };
     bench.apply(
         3,
@@ -394,4 +396,19 @@ fn thousands_of_tasks_that_failed_at_once_are_replaced_command_by_command() {
     }
     assert_eq!(sizes, [TASK_CHANGES_MAX; 5], "no command is larger, and none is in vain");
     assert_eq!(bench.live().len(), first.len());
+}
+
+#[test]
+fn a_task_keeps_its_container_when_later_reports_do_not_name_it() {
+    let mut bench = Bench::with_engines(1, image());
+    bench.settle(0);
+    let task = bench.live()[0];
+    let container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports: Vec::new() }));
+    let known = Task::clone(bench.state.tasks().get(task).unwrap());
+    let status =
+        TaskStatus { state: TaskState::Running, container: container.clone(), ..known.status };
+    let report = TaskReport { task, status, held: None, seen: 0 };
+    bench.apply(0, Action::ReportTasks(known.node, vec![report]));
+    bench.report(SECOND, task, TaskState::Failed);
+    assert_eq!(bench.state.tasks().get(task).unwrap().status.container, container);
 }

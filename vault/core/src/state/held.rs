@@ -7,12 +7,12 @@ use std::sync::Arc;
 use super::State;
 use crate::assignment::{Assignment, Assignments, Facts};
 use crate::command::{HolderName, Refusal, TaskReport};
-use crate::feature::TEMPLATES;
+use crate::feature::{CONTAINER_IDS, TEMPLATES};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
 use crate::service::{Follow, Grant, TaskSpec};
-use crate::task::{Held, Task, TaskState};
+use crate::task::{ContainerStatus, Held, Task, TaskState, TaskStatus};
 use crate::time::Timestamp;
 use crate::versioned::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
 
@@ -199,7 +199,19 @@ impl State {
             Ordering::Equal => holds_others,
             Ordering::Greater => false,
         };
-        is_news.then_some(TaskReport { held, ..report })
+        let container = self.container_of(task, &report.status);
+        let status = TaskStatus { container, ..report.status };
+        is_news.then_some(TaskReport { status, held, ..report })
+    }
+
+    /// What is kept of a node's word on a task's container: nothing, until every manager would keep the same.
+    pub(super) fn container_of(
+        &self,
+        task: &Task,
+        said: &TaskStatus,
+    ) -> Option<Arc<ContainerStatus>> {
+        let said = said.container.as_ref().filter(|_| self.level() >= CONTAINER_IDS)?;
+        said.within(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
     }
 
     /// What a node said that a task holds, but for what it was not granted: no node can keep others from

@@ -79,7 +79,7 @@ fn task(n: u8) -> TaskId {
 
 fn report(n: u8, state: TaskState, held: Option<Vec<Held>>, seen: u64) -> Action {
     let at = Timestamp::default();
-    let status = TaskStatus { state, at, error: String::new(), exit_code: None };
+    let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let report = TaskReport { task: task(n), status, held, seen };
     Action::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report])
 }

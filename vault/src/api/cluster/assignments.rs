@@ -18,13 +18,14 @@ use vault_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
 };
 use vault_core::state::State;
-use vault_core::task::{Held, TaskState, TaskStatus};
+use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 use vault_core::template;
 use vault_core::versioned::Class;
 
 use super::engines;
 use super::task_message::{task_to, wire_id};
 use crate::agent::image_credentials;
+use crate::client::wire::port_from;
 use crate::client::wire::time_of;
 use crate::manager::Manager;
 use crate::manager::node_sessions::Assigned;
@@ -276,14 +277,19 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
         Ok(Held { object, version: held.version })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
-    let exit_code = said.container.map(|container| container.exit_code);
+    let exit_code = said.container.as_ref().map(|container| container.exit_code);
+    let exit_code = exit_code.filter(|_| state.has_ended());
+    let ports = said.port_status.iter().flat_map(|status| &status.ports).filter_map(port_from);
+    let container = said.container.map(|container| {
+        Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
+    });
     // It is shown on terminals.
     let cut = said.err.floor_char_boundary(TASK_ERROR_BYTES_MAX);
     let error = said.err.chars().map(|one| if one.is_control() { ' ' } else { one });
     let error = error.take(cut).collect();
     Ok(TaskReport {
         task,
-        status: TaskStatus { state, at: clock::now(), error, exit_code },
+        status: TaskStatus { state, at: clock::now(), error, exit_code, container },
         held: (TaskState::Starting..=TaskState::Running)
             .contains(&state)
             .then(|| held.into_iter().collect()),

@@ -67,15 +67,18 @@ pub(super) fn status_to(status: &TaskStatus) -> stored::TaskStatus {
         at: status.at.nanos(),
         error: status.error.clone(),
         exit_code: status.exit_code,
+        container: status.container.as_deref().map(service_spec::message::container_to),
     }
 }
 
 pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, CodecError> {
+    let container = status.container.map(service_spec::message::container_from).transpose()?;
     Ok(TaskStatus {
         state: state_from(status.state)?,
         at: Timestamp::from_nanos(status.at),
         error: status.error,
         exit_code: status.exit_code,
+        container: container.map(Arc::new),
     })
 }
 

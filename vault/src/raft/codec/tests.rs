@@ -136,6 +136,7 @@ fn status() -> TaskStatus {
         at: Timestamp::from_nanos(9),
         error: "task: non-zero exit (3)".into(),
         exit_code: Some(3),
+        container: None,
     }
 }
 

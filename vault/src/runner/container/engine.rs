@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 use vault_core::limits::ENGINE_ANSWER_MAX;
+use vault_core::service::{Port, Protocol, Word};
 
 use crate::os::unix_http::{JSON, Local, LocalError, quoted};
 use crate::runner::limits::UNPACK_MAX;
@@ -44,6 +45,23 @@ impl Engine {
     pub(super) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
         self.local.ask(Method::POST, &path, None).await.map(drop)
+    }
+
+    /// The ports of the node that a running container has.
+    pub(crate) async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
+        let filters = json!({"id": [container]}).to_string();
+        let path = format!("/containers/json?filters={}", quoted(&filters));
+        let known = self.local.ask(Method::GET, &path, None).await?;
+        let number = |number: &Value| u16::try_from(number.as_u64()?).ok();
+        let port = |port: &Value| {
+            Some(Port {
+                protocol: Protocol::parse_word(port["Type"].as_str()?)?,
+                target: number(&port["PrivatePort"])?,
+                published: number(&port["PublicPort"])?,
+                is_mesh: false,
+            })
+        };
+        Ok(known[0]["Ports"].as_array().into_iter().flatten().filter_map(port).collect())
     }
 
     /// Ends a container, and removes it with all that is its own.

@@ -7,7 +7,7 @@ const NODES: u8 = 3;
 
 impl Bench {
     /// Nodes with a Docker Engine each, and a service of containers.
-    fn with_engines(nodes: u8, spec: ServiceSpec) -> Self {
+    pub(super) fn with_engines(nodes: u8, spec: ServiceSpec) -> Self {
         let mut bench = Self::with(nodes, spec);
         (0..nodes).for_each(|n| bench.engine(n, None));
         bench

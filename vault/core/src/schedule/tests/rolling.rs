@@ -432,8 +432,13 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
     bench.apply(22 * SECOND, back);
     let (own, seen) = (after.1.0, 1_000);
     let at = Timestamp::from_nanos(23 * SECOND);
-    let status =
-        TaskStatus { state: TaskState::Running, at, error: String::new(), exit_code: None };
+    let status = TaskStatus {
+        state: TaskState::Running,
+        at,
+        error: String::new(),
+        exit_code: None,
+        container: None,
+    };
     let held = Some(vec![Held { object, version: 2 }]);
     bench.apply(
         23 * SECOND,

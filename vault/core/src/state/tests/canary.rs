@@ -20,7 +20,13 @@ fn trying() -> State {
 }
 
 fn report(state: &mut State, n: u8, how: TaskState, version: u32) {
-    let status = TaskStatus { state: how, at: moment(101), error: String::new(), exit_code: None };
+    let status = TaskStatus {
+        state: how,
+        at: moment(101),
+        error: String::new(),
+        exit_code: None,
+        container: None,
+    };
     let held = Some(vec![held(5, version)]);
     let report = TaskReport { task: task(n), status, held, seen: state.index() };
     state.run(state.index() + 1, at(101, Action::ReportTasks(node(), vec![report])));

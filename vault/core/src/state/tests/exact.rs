@@ -121,7 +121,8 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
     let report = |ns, state, error: &str| {
         // The time is the entry's, whatever the node says.
         let at = Timestamp::from_nanos(ns);
-        let status = TaskStatus { state, at, error: error.to_owned(), exit_code: None };
+        let status =
+            TaskStatus { state, at, error: error.to_owned(), exit_code: None, container: None };
         Action::ReportTasks(node(), vec![TaskReport { task: task(1), status, held: None, seen: 0 }])
     };
     state.run(7, at(70, report(1, TaskState::Running, "first")));
@@ -162,8 +163,13 @@ fn a_task_goes_where_fewest_run_whatever_has_ended_there() {
         state.run(index, at(40, Action::ChangeTasks(vec![create_task(n, 2, idle)])));
         let failed = TaskState::Failed;
         let at_once = Timestamp::from_nanos(50);
-        let status =
-            TaskStatus { state: failed, at: at_once, error: String::new(), exit_code: None };
+        let status = TaskStatus {
+            state: failed,
+            at: at_once,
+            error: String::new(),
+            exit_code: None,
+            container: None,
+        };
         let report = vec![TaskReport { task: task(n), status, held: None, seen: 0 }];
         state.run(index + 1, at(50, Action::ReportTasks(idle, report)));
     }
@@ -259,6 +265,7 @@ fn two_that_believe_to_lead_fill_a_slot_once() {
         at: Timestamp::default(),
         error: String::new(),
         exit_code: Some(1),
+        container: None,
     };
     let report = TaskReport { task: task(1), status: ended, held: None, seen: 0 };
     state.run(6, at(33, Action::ReportTasks(node(), vec![report])));

@@ -29,7 +29,7 @@ fn report(n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
 /// Of a node that had seen the changes up to an index.
 fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
     let at = Timestamp::default();
-    let status = TaskStatus { state, at, error: String::new(), exit_code: None };
+    let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     Action::ReportTasks(node(), vec![TaskReport { task: task(n), status, held, seen }])
 }
 
@@ -151,6 +151,7 @@ fn a_node_says_nothing_of_what_was_not_granted_or_of_other_nodes_tasks() {
         at: Timestamp::default(),
         error: String::new(),
         exit_code: None,
+        container: None,
     };
     let other = TaskReport { task: task(31), status, held: Some(vec![]), seen: 9 };
     let stranger = NodeId::from_entropy(entropy(77));

@@ -141,7 +141,7 @@ fn ran(state: &State, task: TaskId) -> TaskStatus {
 
 fn running(task: TaskId) -> Action {
     let (state, at) = (TaskState::Running, Timestamp::default());
-    let status = TaskStatus { state, at, error: String::new(), exit_code: None };
+    let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let node = NodeId::from_entropy(entropy(2));
     Action::ReportTasks(node, vec![TaskReport { task, status, held: None, seen: 0 }])
 }

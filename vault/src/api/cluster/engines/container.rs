@@ -2,16 +2,17 @@
 
 use proto::swarmkit::{
     Annotations, BindOptions, ContainerSpec, DnsConfig, Driver, Endpoint, EngineUlimit, Flag,
-    Mount, Network, NetworkAttachment, NetworkSpec, PortConfig, ResourceRequirements, Resources,
-    TmpfsOptions, VolumeOptions,
+    Mount, Network, NetworkAttachment, NetworkSpec, ResourceRequirements, Resources, TmpfsOptions,
+    VolumeOptions,
 };
-use vault_core::service::{self, ContainerOptions, Protocol, Source};
+use vault_core::service::{self, ContainerOptions, Source};
+
+use crate::client::wire::port_to;
 
 /// Docker's numbers for how mounts of the node come to a container.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// Marks a network that every engine has.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
-const HOST_MODE: i32 = 1;
 
 fn number(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
@@ -127,16 +128,6 @@ pub(super) fn networks(options: &ContainerOptions) -> Vec<NetworkAttachment> {
 }
 
 pub(super) fn endpoint(options: &ContainerOptions) -> Option<Endpoint> {
-    let port = |port: &service::Port| PortConfig {
-        protocol: match port.protocol {
-            Protocol::Tcp => 0,
-            Protocol::Udp => 1,
-            Protocol::Sctp => 2,
-        },
-        target_port: port.target.into(),
-        published_port: port.published.into(),
-        publish_mode: HOST_MODE,
-    };
-    let ports: Vec<_> = options.ports.iter().map(port).collect();
+    let ports: Vec<_> = options.ports.iter().copied().map(port_to).collect();
     (!ports.is_empty()).then_some(Endpoint { ports })
 }

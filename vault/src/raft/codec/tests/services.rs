@@ -9,6 +9,7 @@ use vault_core::service::{
     Purpose, Reserved, RestartCondition, RunAs, Service, Signal, Source, Stop, Ulimit, Update,
     Volume, Workdir,
 };
+use vault_core::task::ContainerStatus;
 
 use super::*;
 
@@ -158,6 +159,10 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let spec = Box::new(ServiceSpec { mode: Mode::Global, replicas: 0, ..spec() });
     let update = UpdateService { id: service, expected: Some(4), spec };
     let job = ServiceSpec { mode: Mode::ReplicatedJob, max_concurrent: 2, ..super::spec() };
+    let ports = vec![Port { protocol: Protocol::Udp, target: 53, published: 5353, is_mesh: false }];
+    let container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports }));
+    let status = TaskStatus { container, ..status() };
+    let report = TaskReport { task: id, status, held: None, seen: 0 };
     let turn = |turn| TaskChange::Turn(service, 3, turn);
     let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id)];
     turns.extend([Turn::Begin, Turn::Finish, Turn::Pause(id), Turn::GoBack(id)].map(turn));
@@ -170,6 +175,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("create-service-setup", Action::CreateService(service, Box::new(spec_with_options()))),
         ("create-service-limits", Action::CreateService(service, Box::new(limited_spec()))),
         ("create-service-job", Action::CreateService(service, Box::new(job))),
+        ("report-container", Action::ReportTasks(node, vec![report])),
         ("change-tasks-beside", Action::ChangeTasks(turns)),
         ("update-service", Action::UpdateService(update)),
         ("rollback-service", Action::RollbackService(service, None)),
