@@ -70,6 +70,16 @@ pub struct ServiceSpec {
     /// Of a replicated job: how many tasks run at once; 0 for all.
     #[prost(uint64, tag = "25")]
     pub max_concurrent: u64,
+    /// Empty for any.
+    #[prost(message, repeated, tag = "26")]
+    pub platforms: ::prost::alloc::vec::Vec<Platform>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Platform {
+    #[prost(string, tag = "1")]
+    pub os: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub architecture: ::prost::alloc::string::String,
 }
 /// 0 for no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

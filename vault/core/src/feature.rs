@@ -89,6 +89,9 @@ const JOBS: Level = Level(13);
 /// Since when tasks are known with the ID and the ports of their containers.
 pub const CONTAINER_IDS: Level = Level(13);
 
+/// Since when tasks are placed by the platforms of their image.
+const PLATFORMS: Level = Level(13);
+
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

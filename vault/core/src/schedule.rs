@@ -147,7 +147,7 @@ impl<'a> Planner<'a> {
         let live = tasks().filter(|task| follows && is_live && !self.state.is_on_engine(task));
         let live = live.map(|task| task.id).collect();
         let mut misfits = BTreeSet::new();
-        if !placement.constraints.is_empty() {
+        if !placement.constraints.is_empty() || !placement.platforms.is_empty() {
             let tasks = slots.iter().flat_map(|slot| &slot.tasks);
             let found = tasks.filter(|task| self.standing(service, task.node) == Standing::Misfits);
             misfits.extend(found.map(|task| task.id));

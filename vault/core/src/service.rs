@@ -38,7 +38,7 @@ pub use container::{
 pub use health::{Checks, Health, Verdict};
 pub use image::{Image, ImageError, ImageRef, ImageUser};
 pub use mode::Mode;
-pub use placement::{Attribute, Constraint, Placement, PlacementError, Preference};
+pub use placement::{Attribute, Constraint, Placement, PlacementError, Platform, Preference};
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
 pub use start::Start;

@@ -10,8 +10,8 @@ use vault_core::labels::Labels;
 use vault_core::name::{ServiceName, VariableName};
 use vault_core::service::{
     Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Mode, Order,
-    PERMILLE, Placement, Progress, RestartCondition, RestartPolicy, SecretUpdate, ServiceSpec,
-    Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
+    PERMILLE, Placement, Platform, Progress, RestartCondition, RestartPolicy, SecretUpdate,
+    ServiceSpec, Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionLabel, VersionRef};
@@ -151,25 +151,32 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
     let container = filled(own.into_iter().chain(container::fields(&options)).collect());
+    filled(vec![
+        ("ContainerSpec", container),
+        ("Resources", container::resources(&options)),
+        ("RestartPolicy", restart(spec.restart)),
+        ("Placement", placement(&spec.placement)),
+        ("Networks", container::networks(&options)),
+        ("ForceUpdate", task.forced.into()),
+        ("Runtime", RUNTIME.into()),
+    ])
+}
+
+fn placement(placement: &Placement) -> Value {
+    let Placement { constraints, preferences, max_per_node, platforms } = placement;
     let spread = |preference: &dyn std::fmt::Display| {
         let text = preference.to_string();
         let by = text.strip_prefix(SPREAD).unwrap_or(&text);
         json!({ "Spread": { "SpreadDescriptor": by } })
     };
-    let Placement { constraints, preferences, max_per_node } = &spec.placement;
-    let placement = filled(vec![
+    let platform = |Platform { os, architecture }: &Platform| {
+        filled(vec![("Architecture", architecture.as_str().into()), ("OS", os.as_str().into())])
+    };
+    filled(vec![
         ("Constraints", constraints.iter().map(ToString::to_string).collect()),
         ("Preferences", preferences.iter().map(|one| spread(one)).collect()),
         ("MaxReplicas", unless_0(*max_per_node)),
-    ]);
-    filled(vec![
-        ("ContainerSpec", container),
-        ("Resources", container::resources(&options)),
-        ("RestartPolicy", restart(spec.restart)),
-        ("Placement", placement),
-        ("Networks", container::networks(&options)),
-        ("ForceUpdate", task.forced.into()),
-        ("Runtime", RUNTIME.into()),
+        ("Platforms", platforms.iter().map(platform).collect()),
     ])
 }
 
@@ -475,13 +482,17 @@ fn read_restart(given: Given<'_>) -> Result<RestartPolicy, GivenError> {
 }
 
 fn read_placement(given: Given<'_>) -> Result<Placement, GivenError> {
-    // Clients add the platforms that an image is made for.
     given.only(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
     let spread =
         |one: Given<'_>| Ok(format!("{SPREAD}{}", one.object("Spread")?.text("SpreadDescriptor")?));
     let preferences = given.objects("Preferences")?.into_iter().map(spread);
     let preferences: Vec<_> = preferences.collect::<Result<_, GivenError>>()?;
     let placement = Placement::parse(&given.texts("Constraints")?, &preferences).map_err(bad)?;
+    let platform = |one: Given<'_>| {
+        Ok(Platform { os: one.text("OS")?, architecture: one.text("Architecture")? })
+    };
+    let platforms = given.objects("Platforms")?.into_iter().map(platform);
+    let placement = placement.on(platforms.collect::<Result<_, GivenError>>()?).map_err(bad)?;
     Ok(Placement { max_per_node: given.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 

@@ -10,8 +10,8 @@ use vault_core::labels::Labels;
 use vault_core::name::{SecretName, ServiceName, Target, VariableName};
 use vault_core::service::{
     Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
-    Placement, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop, TaskSpec,
-    Update, UpdateRules, Word, Workdir,
+    Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
+    TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionRef};
@@ -42,6 +42,7 @@ fn said<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
 pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
     let ServiceSpec { name, labels, task, replicas, mode, placement, .. } = spec;
     let ServiceSpec { restart, update, rollback, .. } = spec;
+    let platforms = placement.platforms.iter().cloned();
     spec::ServiceSpec {
         name: name.to_string(),
         labels: labels.as_map().clone(),
@@ -52,6 +53,9 @@ pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
         constraints: placement.constraints.iter().map(ToString::to_string).collect(),
         preferences: placement.preferences.iter().map(ToString::to_string).collect(),
         max_per_node: placement.max_per_node,
+        platforms: platforms
+            .map(|Platform { os, architecture }| spec::Platform { os, architecture })
+            .collect(),
         restart: said(restart).map(restart_to),
         update: said(update).map(rules_to),
         rollback: said(rollback).map(rules_to),
@@ -61,6 +65,9 @@ pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
 
 /// Reads it as it is. Whether such a service may be, `ServiceSpec::checked` says.
 pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
+    let platforms = spec.platforms.iter().cloned();
+    let platforms =
+        platforms.map(|spec::Platform { os, architecture }| Platform { os, architecture });
     Ok(ServiceSpec {
         name: ServiceName::parse(&spec.name)?,
         labels: Labels::parse(spec.labels.clone())?,
@@ -69,7 +76,7 @@ pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
         max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
-            ..Placement::parse(&spec.constraints, &spec.preferences)?
+            ..Placement::parse(&spec.constraints, &spec.preferences)?.on(platforms.collect())?
         },
         restart: spec.restart.map(restart_from).transpose()?.unwrap_or_default(),
         update: spec.update.map(rules_from).transpose()?.unwrap_or_default(),

@@ -167,7 +167,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     labels.retain(|key, _| !args.label_rm.contains(key));
     labels.extend(args.label_add);
     spec.labels = Labels::parse(labels)?;
-    let Placement { constraints, preferences, max_per_node } = &spec.placement;
+    let Placement { constraints, preferences, max_per_node, platforms } = &spec.placement;
     let mut placed = [
         constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
         preferences.iter().map(ToString::to_string).collect(),
@@ -182,7 +182,9 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     }
     let [constraints, preferences] = &placed;
     let placement = Placement::parse(constraints, preferences)?;
-    spec.placement = Placement { max_per_node: *max_per_node, ..placement };
+    // They are those of the image that Docker's client looked up.
+    let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
+    spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
     let task = Arc::make_mut(&mut spec.task);
     let env_add = args.env_add.iter().map(|text| environment::typed(text));
     let env_add = environment::settle(env_add, environment::of_caller);

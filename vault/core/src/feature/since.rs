@@ -1,8 +1,8 @@
 //! The level at which each action came. A new command, or a new meaning of an old one, gets a line here.
 
 use super::{
-    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, JOBS, KEYS_END, Level, PEOPLE, PIPELINES, RETURNS,
-    RIGHTS, SERVICES, SETTINGS, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
+    CANARIES, DRIVERS, EXTERNAL_CA, IMAGES, JOBS, KEYS_END, Level, PEOPLE, PIPELINES, PLATFORMS,
+    RETURNS, RIGHTS, SERVICES, SETTINGS, SILENT_ENGINES, TEMPLATES, TICKETS, VARIABLES,
 };
 use crate::access::{self, Login, SubjectName};
 use crate::command::{Action, ManagerPlace, TaskChange};
@@ -143,8 +143,10 @@ fn of_spec(spec: &ServiceSpec) -> Level {
         && *restart == RestartPolicy::default()
         && [*update, *rollback] == [UpdateRules::default(); 2];
     let of_placement = if placement.max_per_node > 0 { IMAGES } else { SERVICES };
+    let of_platforms = if placement.platforms.is_empty() { SERVICES } else { PLATFORMS };
     let of_mode = if mode.is_job() { JOBS } else { SERVICES };
-    if is_first { Level::FIRST } else { task.level().max(of_placement).max(of_mode) }
+    let of_all = [of_placement, of_platforms, of_mode].into_iter().fold(task.level(), Level::max);
+    if is_first { Level::FIRST } else { of_all }
 }
 
 /// The level at which a decision about tasks came.

@@ -80,6 +80,7 @@ pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
 enum Obstacle {
     Closed,
     Misfits,
+    Platform,
     Unconfirmed,
     Resources,
     Port,
@@ -89,12 +90,23 @@ enum Obstacle {
 }
 
 impl Obstacle {
+    /// Whether it keeps only a further task away, and not those that are there.
+    fn is_for_next_task(self) -> bool {
+        match self {
+            Self::Resources | Self::Port | Self::Full | Self::SilentEngine => true,
+            Self::Closed | Self::Misfits | Self::Platform | Self::Unconfirmed | Self::NoEngine => {
+                false
+            }
+        }
+    }
+
     /// Swarm's words, where it has some.
     fn told(self, count: usize) -> String {
         let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
         match self {
             Self::Closed => format!("{nodes} not available for new tasks"),
             Self::Misfits => format!("scheduling constraints not satisfied on {nodes}"),
+            Self::Platform => format!("unsupported platform on {nodes}"),
             Self::Unconfirmed => format!("host name or engine labels not confirmed on {nodes}"),
             Self::Resources => format!("insufficient resources on {nodes}"),
             Self::Port => format!("host-mode port already in use on {nodes}"),
@@ -137,6 +149,9 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
                 unconfirmed = unconfirmed.or(Some(node.id));
                 Obstacle::Unconfirmed
             }
+            Standing::Misfits if !service.spec.placement.admits_platform(node) => {
+                Obstacle::Platform
+            }
             Standing::Misfits => Obstacle::Misfits,
             Standing::Keeps | Standing::Releases | Standing::Lost | Standing::Gone => {
                 Obstacle::Closed
@@ -157,11 +172,7 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
     });
     let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
     // Its own tasks may be what takes all the room, and those that run need no engine to start them.
-    let is_of_next = |why: &Obstacle| match why {
-        Obstacle::Resources | Obstacle::Port | Obstacle::Full | Obstacle::SilentEngine => true,
-        Obstacle::Closed | Obstacle::Misfits | Obstacle::Unconfirmed | Obstacle::NoEngine => false,
-    };
-    if counts.is_empty() || has_all && counts.keys().any(is_of_next) {
+    if counts.is_empty() || has_all && counts.keys().any(|why| why.is_for_next_task()) {
         return None;
     }
     let why: Vec<_> = counts.into_iter().map(|(why, count)| why.told(count)).collect();

@@ -11,7 +11,7 @@ use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::tests::{grant, granting, image, spec, with};
-use crate::service::{Mode, Placement, Port, Protocol, ServiceSpec, TICKET_LABEL};
+use crate::service::{Mode, Placement, Platform, Port, Protocol, ServiceSpec, TICKET_LABEL};
 use crate::settings::SettingsChange;
 use crate::state::State;
 use crate::task::{ContainerStatus, TaskStatus};
@@ -411,4 +411,25 @@ fn a_task_keeps_its_container_when_later_reports_do_not_name_it() {
     bench.apply(0, Action::ReportTasks(known.node, vec![report]));
     bench.report(SECOND, task, TaskState::Failed);
     assert_eq!(bench.state.tasks().get(task).unwrap().status.container, container);
+}
+
+#[test]
+fn tasks_go_to_nodes_of_their_platform_alone() {
+    let refused = Some("no suitable node (unsupported platform on 1 node)");
+    for (os, architecture, expected) in [
+        ("linux", "amd64", None),
+        ("", "", None),
+        ("linux", "arm64", refused),
+        ("windows", "", refused),
+    ] {
+        let platform = Platform { os: os.to_owned(), architecture: architecture.to_owned() };
+        let placement = Placement::default().on(vec![platform]).unwrap();
+        let mut bench = Bench::with(1, ServiceSpec { placement, ..spec("web") });
+        let node = Node::clone(bench.state.nodes().next().unwrap());
+        let machine = Machine { architecture: "x86_64".to_owned(), ..Machine::default() };
+        bench.state = bench.state.clone().alone(Node { machine, ..node });
+        assert_eq!(bench.plan(0).changes.is_empty(), expected.is_some(), "{os}/{architecture}");
+        let told = obstacle(&bench.state, bench.state.services().iter().next().unwrap());
+        assert_eq!(told.as_deref(), expected, "{os}/{architecture}");
+    }
 }

@@ -34,9 +34,11 @@ pub enum PlacementError {
         "unknown attribute '{0}': node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.KEY and engine.labels.KEY are known"
     )]
     Attribute(String),
-    #[error("{count} constraints and preferences, at most {PLACEMENTS_MAX} are taken")]
+    #[error(
+        "{count} constraints and preferences, or platforms, at most {PLACEMENTS_MAX} are taken"
+    )]
     TooMany { count: usize },
-    #[error("a constraint or preference has at most {PLACEMENT_BYTES_MAX} bytes")]
+    #[error("a constraint, preference or platform has at most {PLACEMENT_BYTES_MAX} bytes")]
     TooLong,
 }
 
@@ -151,6 +153,8 @@ fn machine_name(text: &str) -> String {
     match text.to_ascii_lowercase().as_str() {
         "amd64" => "x86_64".to_owned(),
         "arm64" => "aarch64".to_owned(),
+        "armv6l" | "armv7l" => "arm".to_owned(),
+        "i386" | "i686" => "386".to_owned(),
         other => other.to_owned(),
     }
 }
@@ -200,6 +204,27 @@ impl fmt::Display for Preference {
     }
 }
 
+/// A kind of machine that an image is made for. A part that is empty fits all.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Platform {
+    pub os: String,
+    pub architecture: String,
+}
+
+impl Platform {
+    fn is_of(&self, node: &Node) -> bool {
+        let (os, architecture) = (Attribute::Os.of(node), Attribute::Architecture.of(node));
+        (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
+            && (self.architecture.is_empty()
+                || architecture.is_empty()
+                || machine_name(&self.architecture) == machine_name(architecture))
+    }
+
+    fn bytes(&self) -> usize {
+        self.os.len().saturating_add(self.architecture.len())
+    }
+}
+
 /// All that is said of where tasks run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
@@ -208,6 +233,8 @@ pub struct Placement {
     pub preferences: Vec<Preference>,
     /// Maximum number of tasks on one node; 0 for no limit.
     pub max_per_node: u64,
+    /// A node must be of one of them, if there are any. Docker's clients name those of the image.
+    pub platforms: Vec<Platform>,
 }
 
 impl Placement {
@@ -222,8 +249,19 @@ impl Placement {
         Ok(Self {
             constraints: constraints.collect::<Result<_, _>>()?,
             preferences: preferences.collect::<Result<_, _>>()?,
-            max_per_node: 0,
+            ..Self::default()
         })
+    }
+
+    /// The same, for these platforms alone.
+    pub fn on(self, platforms: Vec<Platform>) -> Result<Self, PlacementError> {
+        if platforms.len() > PLACEMENTS_MAX {
+            return Err(PlacementError::TooMany { count: platforms.len() });
+        }
+        if platforms.iter().any(|platform| platform.bytes() > PLACEMENT_BYTES_MAX) {
+            return Err(PlacementError::TooLong);
+        }
+        Ok(Self { platforms, ..self })
     }
 
     /// About how much memory its texts take.
@@ -240,12 +278,19 @@ impl Placement {
             | Attribute::Architecture => 0,
         });
         let keys = keys.map(|bytes| bytes.saturating_add(size_of::<Constraint>()));
-        values.chain(keys).fold(0, usize::saturating_add)
+        let platforms = self.platforms.iter();
+        let platforms = platforms.map(|one| one.bytes().saturating_add(size_of::<Platform>()));
+        values.chain(keys).chain(platforms).fold(0, usize::saturating_add)
     }
 
-    /// Whether a node meets every constraint.
+    /// Whether a node meets every constraint, and is of a platform that fits.
     pub fn admits(&self, node: &Node) -> bool {
         self.constraints.iter().all(|constraint| constraint.is_met_by(node))
+            && self.admits_platform(node)
+    }
+
+    pub(crate) fn admits_platform(&self, node: &Node) -> bool {
+        self.platforms.is_empty() || self.platforms.iter().any(|platform| platform.is_of(node))
     }
 
     /// Whether what the constraints ask about was confirmed of a node: also what it must not be.

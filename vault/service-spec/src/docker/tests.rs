@@ -79,6 +79,8 @@ fn whole() -> ServiceSpec {
     task.set_start(start).unwrap();
     let placement =
         Placement::parse(&texts("node.role==worker"), &texts("spread=node.labels.rack"));
+    let platform = Platform { os: "linux".to_owned(), architecture: "amd64".to_owned() };
+    let placement = placement.and_then(|placement| placement.on(vec![platform]));
     let rules = |failures_permille, order| UpdateRules {
         parallelism: 0,
         delay_ns: 4,
