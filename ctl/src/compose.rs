@@ -5,10 +5,12 @@
 mod container;
 mod given;
 mod merge;
+mod network;
 mod service;
 mod value;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Map;
@@ -19,6 +21,7 @@ use crate::objects::Labels;
 use container::Beside;
 pub(crate) use given::ComposeError;
 use given::Place;
+use network::Networks;
 pub(crate) use service::StackService;
 pub(crate) use value::Source;
 pub(crate) use value::StackValue;
@@ -117,17 +120,10 @@ pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, Compo
         let members = root.member(part).map(|part| part.members()).transpose()?;
         Ok::<_, ComposeError>(members.unwrap_or_default())
     };
-    let mut beside = Beside::default();
+    let networks = Networks::read(members("networks")?, around.stack, &mut warnings)?;
+    let mut beside = Beside { volumes: BTreeMap::new(), networks };
     for (key, place) in members("volumes")? {
         beside.volumes.insert(key.to_owned(), container::volume(key, &place, around)?);
-    }
-    for (key, place) in members("networks")? {
-        let network = container::network(key, &place)?;
-        beside.networks.extend(network.map(|network| (key.to_owned(), network)));
-    }
-    // One that every node has is there.
-    if members("networks")?.iter().any(|(key, _)| !beside.networks.contains_key(*key)) {
-        warnings.push(service::NETWORKS_IGNORED.to_owned());
     }
     let mut services = Vec::new();
     for (key, place) in members("services")? {

@@ -166,7 +166,7 @@ mod tests {
             let text = pages.get(page).unwrap_or_else(|| panic!("{page} is missing"));
             assert!(text.contains(expected), "{expected:?} is not in {page}:\n{text}");
         }
-        let refused = "\\-\\-network\\-add";
+        let refused = "\\-\\-endpoint\\-mode";
         assert!(!pages["coffer-service-update.1"].contains(refused), "hidden flags are shown");
     }
 

@@ -8,6 +8,8 @@ mod images;
 mod import;
 #[path = "engine/mixed.rs"]
 mod mixed;
+#[path = "engine/stacks.rs"]
+mod stacks;
 #[path = "engine/swarm.rs"]
 mod swarm;
 #[path = "engine/troubled.rs"]
@@ -155,6 +157,17 @@ fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
     node.coffer(&[&once[..], &[image, "sh", "-c", "echo last words; exit 3"]].concat()).said();
     wait_until("it failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
+    // It takes a terminal and a log driver, and says which container a task has.
+    let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
+    node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
+        .said();
+    let container = wait_for("its container is known", || {
+        let shown = node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).said();
+        Some(shown.trim().to_owned()).filter(|id| !id.is_empty())
+    });
+    let known = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
+    assert!(known.contains(r#""Tty":true"#) && known.contains(r#""Type":"local""#), "{known}");
+    node.coffer(&["service", "rm", "tty"]).said();
     // A command of the nodes is nothing for it.
     node.coffer(&["node", "update", "--availability", "drain", &id]).said();
     wait_until("nothing runs there", || running() == 0);

@@ -24,8 +24,8 @@ mod task;
 mod task_parts;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
+pub(crate) use container::{BridgeError, NODE_LABEL, TASK_LABEL, test_of, watch_silence};
 pub use container::{Container, ContainerSpec, Engine};
-pub(crate) use container::{NODE_LABEL, TASK_LABEL, test_of, watch_silence};
 pub use error::{LaunchError, Step};
 pub use limits::SPEC_BYTES_MAX;
 pub use message::DecodeError;

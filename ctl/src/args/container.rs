@@ -7,6 +7,7 @@ use vault_core::labels::Labels;
 use vault_core::labels::LabelsError;
 use vault_core::service::ContainerOptions;
 use vault_core::service::DnsConfig;
+use vault_core::service::LogDriver;
 use vault_core::service::Mount;
 use vault_core::service::Network;
 use vault_core::service::Port;
@@ -15,20 +16,19 @@ use vault_core::service::Ulimit;
 
 use super::amount::parse_bytes;
 use super::amount::parse_cpus;
+use super::container_values::TypedNetwork;
 use super::container_values::capability;
 use super::container_values::parse_mount;
+use super::container_values::parse_network;
 use super::container_values::parse_port;
 use super::container_values::parse_ulimit;
 use super::parse_label;
 use super::settings::put;
-use super::word::explained;
 use crate::grant;
 use crate::grant::GrantRequest;
 
 /// The heading of those options that commands have, too.
 const LIMITS: &str = "Limits";
-
-const NETWORKS: &[&str] = &["The engine's own network", "The node's", "None at all"];
 
 /// What is said when a service is made, and replaced later.
 #[derive(Debug, Default, Args)]
@@ -52,9 +52,19 @@ pub(crate) struct SharedContainerArgs {
     /// OOM score adjustment, from -1000 (killed last) to 1000 (killed first) [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) oom_score_adj: Option<i16>,
-    /// Network of the containers [default: the engine's own]
-    #[arg(long, value_name = "NETWORK", value_parser = explained::<Network>(NETWORKS))]
-    pub(crate) network: Option<Network>,
+    /// Network of the containers: host, none, or a name under which services on the same node find each other, as in
+    /// backend or name=backend,alias=db [default: the engine's own]
+    #[arg(long = "network", value_name = "NETWORK", value_parser = parse_network)]
+    pub(crate) networks: Vec<TypedNetwork>,
+    /// Log driver of the engine, as in json-file, local, journald or none [default: the engine's own]
+    #[arg(long, value_name = "DRIVER")]
+    pub(crate) log_driver: Option<String>,
+    /// Option of the log driver, as in max-size=10m
+    #[arg(long = "log-opt", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub(crate) log_options: Vec<(String, String)>,
+    /// Allocate a pseudo-TTY
+    #[arg(short, long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) tty: Option<bool>,
     /// Mount the container's root file system as read only
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) read_only: Option<bool>,
@@ -135,6 +145,12 @@ pub(crate) struct ChangeContainerArgs {
     /// Remove a mount by its target
     #[arg(long, value_name = "TARGET")]
     pub(crate) mount_rm: Vec<String>,
+    /// Join a network, or change the aliases in it, as with --network
+    #[arg(long, value_name = "NETWORK", value_parser = parse_network)]
+    pub(crate) network_add: Vec<TypedNetwork>,
+    /// Leave a network
+    #[arg(long, value_name = "NETWORK")]
+    pub(crate) network_rm: Vec<String>,
     /// Publish another port, as in 8080:80
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
     pub(crate) publish_add: Vec<Port>,
@@ -199,7 +215,16 @@ impl SharedContainerArgs {
         put(&mut options.reserved.nano_cpus, self.reserve_cpu);
         put(&mut options.reserved.memory_bytes, self.reserve_memory);
         put(&mut options.oom_score_adj, self.oom_score_adj);
-        put(&mut options.network, self.network);
+        if !self.networks.is_empty() {
+            (options.network, options.networks) = Default::default();
+            join(options, self.networks);
+        }
+        if let Some(name) = self.log_driver {
+            // Options of another driver would be refused.
+            options.log = LogDriver { name, ..LogDriver::default() };
+        }
+        options.log.options.extend(self.log_options);
+        put(&mut options.has_tty, self.tty);
         put(&mut options.is_read_only, self.read_only);
         put(&mut options.init, self.init.map(Some));
         let (privileges, add, drop) = (&mut options.privileges, self.cap_add, self.cap_drop);
@@ -211,6 +236,17 @@ impl SharedContainerArgs {
         privileges.dropped.retain(|known| !is_named(known));
         privileges.added.extend(add);
         privileges.dropped.extend(drop);
+    }
+}
+
+fn join(options: &mut ContainerOptions, networks: Vec<TypedNetwork>) {
+    for network in networks {
+        match network {
+            TypedNetwork::Predefined(network) => options.network = network,
+            TypedNetwork::Named(named) => {
+                replace(&mut options.networks, vec![named], |one| one.network.clone(), &[]);
+            }
+        }
     }
 }
 
@@ -285,6 +321,11 @@ impl ChangeContainerArgs {
         };
         options.ports.retain(|known| !is_gone(known));
         options.ports.extend(self.publish_add);
+        options.networks.retain(|one| !self.network_rm.contains(&one.network));
+        if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {
+            options.network = Network::default();
+        }
+        join(options, self.network_add);
         self.shared.apply(options);
         Ok(())
     }

@@ -1,10 +1,13 @@
-//! Parts of a container as they are typed: `--mount`, `--publish`, `--ulimit`, in Docker's forms.
+//! Parts of a container as they are typed: `--mount`, `--network`, `--publish`, `--ulimit`, in Docker's forms.
 
 use std::collections::BTreeMap;
 
 use vault_core::labels::Labels;
 use vault_core::labels::LabelsError;
+use vault_core::service::Attachment;
 use vault_core::service::Mount;
+use vault_core::service::Network;
+use vault_core::service::NetworkError;
 use vault_core::service::Port;
 use vault_core::service::Protocol;
 use vault_core::service::Source;
@@ -39,6 +42,36 @@ pub(crate) enum ValueError {
     Ulimit,
     #[error(transparent)]
     Labels(#[from] LabelsError),
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+}
+
+/// A network as it is typed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TypedNetwork {
+    Predefined(Network),
+    Named(Attachment),
+}
+
+/// `host`, `backend`, or `name=backend,alias=db`.
+pub(super) fn parse_network(text: &str) -> Result<TypedNetwork, ValueError> {
+    let (mut name, mut aliases) = (text, Vec::new());
+    for field in text.split(',').filter(|_| text.contains('=')) {
+        match field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))? {
+            ("name", value) => name = value,
+            ("alias", value) => aliases.push(value.to_owned()),
+            (key, _) => {
+                return Err(ValueError::UnknownField {
+                    key: key.to_owned(),
+                    field: field.to_owned(),
+                });
+            }
+        }
+    }
+    Ok(match Network::predefined(name).filter(|_| aliases.is_empty()) {
+        Some(network) => TypedNetwork::Predefined(network),
+        None => TypedNetwork::Named(Attachment::parse(name.to_owned(), aliases)?),
+    })
 }
 
 fn truth(key: &str, value: Option<&str>) -> Result<bool, ValueError> {

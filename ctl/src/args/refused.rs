@@ -9,24 +9,21 @@ use clap::Command;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 
-const NETWORK: &str = "this swarm has no networks of its own: a container has that of its node's engine, or --network host or none";
+const ENDPOINT: &str = "there are no virtual addresses: in a network, the name of a service gives the addresses of its tasks on the same node";
 const AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it with --registry-secret";
 const STACK_AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it in the file as x-coffer.registry_secret";
 const DIGEST: &str = "an image is fetched as it is named: leave the flag out, or name a digest";
 const LIMIT: &str = "what can be said is --limit-cpu, --limit-memory and --limit-pids";
-const LOGS: &str = "what tasks write is kept by their node: see coffer service logs";
 pub(crate) const NO_TICKETS: &str = "tickets were removed: run 'coffer login' on that machine, then 'coffer exec --secret VARIABLE=NAME -- COMMAND'. See 'coffer access --help'";
 
 /// Names without the dashes, and what to do instead.
 type Refusals = &'static [(&'static [&'static str], &'static str)];
 
 const REFUSED: Refusals = &[
-    (&["network-add", "network-rm", "endpoint-mode"], NETWORK),
+    (&["endpoint-mode"], ENDPOINT),
     (&["with-registry-auth"], AUTH),
     (&["no-resolve-image"], DIGEST),
     (&["credential-spec"], "it is for containers of Windows"),
-    (&["log-driver", "log-opt"], LOGS),
-    (&["tty"], "a task has no terminal; what it writes is shown by coffer service logs"),
     (&["memory-swap", "memory-swappiness"], LIMIT),
     (&["generic-resource", "generic-resource-add", "generic-resource-rm"], LIMIT),
 ];

@@ -6,7 +6,6 @@ use vault_core::service::ContainerOptions;
 use vault_core::service::DnsConfig;
 use vault_core::service::Limits;
 use vault_core::service::Mount;
-use vault_core::service::Network;
 use vault_core::service::Port;
 use vault_core::service::Privileges;
 use vault_core::service::Reserved;
@@ -18,6 +17,7 @@ use super::Around;
 use super::checked_labels;
 use super::given::ComposeError;
 use super::given::Place;
+use super::network::Networks;
 use crate::args::capability;
 use crate::args::parse_bytes;
 use crate::args::parse_cpus;
@@ -49,10 +49,9 @@ const MESH: &str =
 const GENERIC: &str = "nodes have processors and memory, and nothing else is counted";
 
 /// Storage and networks that the file names beside its services.
-#[derive(Default)]
 pub(super) struct Beside {
     pub(super) volumes: BTreeMap<String, Volume>,
-    pub(super) networks: BTreeMap<String, Network>,
+    pub(super) networks: Networks,
 }
 
 fn map<'a, T>(
@@ -101,18 +100,6 @@ fn set(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
 }
 
-/// A network that every node has; none if it would be one of a swarm's.
-pub(super) fn network(key: &str, place: &Place<'_>) -> Result<Option<Network>, ComposeError> {
-    let Some(external) = place.member("external") else { return Ok(None) };
-    let older = map(&external, "name", |name| name.text())?;
-    let name = map(place, "name", |name| name.text())?;
-    Ok(match older.or(name).as_deref().unwrap_or(key) {
-        "host" => Some(Network::Host),
-        "none" => Some(Network::None),
-        _ => None,
-    })
-}
-
 pub(super) fn read(
     place: &Place<'_>,
     known: &Beside,
@@ -149,7 +136,6 @@ pub(super) fn read(
     Ok(ContainerOptions {
         labels: checked_labels(place.member("labels"), around.stack)?,
         mounts,
-        network: read_network(place, known)?,
         ports,
         limits,
         reserved: Reserved { nano_cpus: reserved.nano_cpus, memory_bytes: reserved.memory_bytes },
@@ -173,6 +159,7 @@ pub(super) fn read(
             score.text()?.parse().map_err(|_| score.no("a whole number from -1000 to 1000"))
         })?
         .unwrap_or(0),
+        ..ContainerOptions::default()
     })
 }
 
@@ -191,23 +178,19 @@ fn memory_at(text: &str) -> Option<Mount> {
     Some(Mount { target: target.to_owned(), is_read_only: false, source })
 }
 
-fn read_network(place: &Place<'_>, known: &Beside) -> Result<Network, ComposeError> {
-    if let Some(mode) = place.member("network_mode") {
-        return match mode.text()?.as_str() {
-            "host" => Ok(Network::Host),
-            "none" => Ok(Network::None),
-            "bridge" | "default" => Ok(Network::Runner),
-            _ => Err(mode.no("host, none or bridge")),
-        };
+/// What is said of a service's input and output: a command takes that, too, with a warning.
+pub(super) fn read_streams(
+    place: &Place<'_>,
+    options: &mut ContainerOptions,
+) -> Result<(), ComposeError> {
+    options.has_tty = map(place, "tty", |truth| truth.truth())?.unwrap_or(false);
+    options.is_stdin_open = map(place, "stdin_open", |truth| truth.truth())?.unwrap_or(false);
+    if let Some(log) = place.member("logging") {
+        log.only(&["driver", "options"])?;
+        options.log.name = map(&log, "driver", |name| name.text())?.unwrap_or_default();
+        options.log.options = set(map(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default());
     }
-    let Some(networks) = place.member("networks") else { return Ok(Network::Runner) };
-    let names = if networks.is_mapping() {
-        networks.members()?.into_iter().map(|(name, _)| name.to_owned()).collect()
-    } else {
-        networks.texts()?
-    };
-    let found = names.iter().find_map(|name| known.networks.get(name));
-    Ok(found.copied().unwrap_or_default())
+    Ok(())
 }
 
 /// Limits, and reservations.

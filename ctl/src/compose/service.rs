@@ -31,8 +31,6 @@ use crate::grant::GrantRequest;
 use crate::grant::MODE_DEFAULT;
 use crate::grant::parse_mode;
 
-pub(super) const NETWORKS_IGNORED: &str = "networks are passed over: tasks have the network of their runner, or by network_mode that of their node";
-
 /// What is read of a service.
 const KNOWN: &[&str] = &[
     "image",
@@ -50,6 +48,10 @@ const KNOWN: &[&str] = &[
     "configs",
     "restart",
     "deploy",
+    "networks",
+    "logging",
+    "tty",
+    "stdin_open",
 ];
 
 /// What means nothing in a swarm; Docker passes over it, too.
@@ -61,7 +63,6 @@ const IGNORED: &[&str] = &[
     "expose",
     "external_links",
     "links",
-    "networks",
     "platform",
     "profiles",
     "pull_policy",
@@ -76,8 +77,6 @@ const NOT_DONE: &[(&[&str], &str)] = &[
     (&["cgroup_parent"], "its node's engine decides that"),
     (&["devices", "privileged", "security_opt", "pid", "ipc"], POWER),
     (&["userns_mode", "cgroupns_mode", "credential_spec"], POWER),
-    (&["logging"], "what tasks write is kept by their node: see coffer service logs"),
-    (&["tty", "stdin_open"], "a task has no terminal"),
 ];
 
 /// What is to be made, but for the IDs of what it reads.
@@ -98,13 +97,9 @@ pub(super) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<StackService, ComposeError> {
     refuse(place, warnings)?;
-    let text =
-        |name: &str| Ok(place.member(name).map(|one| one.text()).transpose()?.unwrap_or_default());
-    let words =
-        |name: &str| Ok(place.member(name).map(|one| one.words()).transpose()?.unwrap_or_default());
     let default = Stop::default();
     let mut task = TaskSpec {
-        command: words("command")?,
+        command: words(place, "command")?,
         env: environment(place, around)?,
         hostname: said(place, "hostname", Hostname::parse)?,
         workdir: said(place, "working_dir", Workdir::parse)?.unwrap_or_default(),
@@ -119,12 +114,7 @@ pub(super) fn read(
         health: place.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
         ..TaskSpec::default()
     };
-    let mut start = Start {
-        image: text("image")?,
-        entrypoint: words("entrypoint")?,
-        user: text("user")?,
-        ..Start::default()
-    };
+    let mut start = read_start(key, place, beside, around, warnings)?;
     if start.image.is_empty() {
         // A command of the nodes, which no image begins.
         let entrypoint = std::mem::take(&mut start.entrypoint);
@@ -132,21 +122,6 @@ pub(super) fn read(
         if task.command.is_empty() {
             return Err(place.no("a service with an image, or with a command of the nodes"));
         }
-        let resources = place.member("deploy").and_then(|deploy| deploy.member("resources"));
-        if let Some(resources) = &resources {
-            start.options.limits = container::read_resources(resources)?.0;
-        }
-        let reserved = resources.and_then(|resources| resources.member("reservations"));
-        let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(reserved);
-        if let Some(member) = of_images {
-            let path = member.path().to_owned();
-            return Err(ComposeError::NotDone {
-                path,
-                instead: "it is for services with an image",
-            });
-        }
-    } else {
-        start.options = container::read(place, beside, around, warnings)?;
     }
     task.set_start(start).map_err(|error| place.refused(error))?;
     let own = place.member("x-coffer");
@@ -169,6 +144,51 @@ pub(super) fn read(
     })
 }
 
+fn words(place: &Place<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
+    Ok(place.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
+}
+
+/// The image with all that is said around it; of a command, its limits.
+fn read_start(
+    key: &str,
+    place: &Place<'_>,
+    beside: &Beside,
+    around: &Around<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Start, ComposeError> {
+    let text =
+        |name: &str| Ok(place.member(name).map(|one| one.text()).transpose()?.unwrap_or_default());
+    let mut start = Start {
+        image: text("image")?,
+        entrypoint: words(place, "entrypoint")?,
+        user: text("user")?,
+        ..Start::default()
+    };
+    let options = &mut start.options;
+    if start.image.is_empty() {
+        let resources = place.member("deploy").and_then(|deploy| deploy.member("resources"));
+        if let Some(resources) = &resources {
+            options.limits = container::read_resources(resources)?.0;
+        }
+        let reserved = resources.and_then(|resources| resources.member("reservations"));
+        let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(reserved);
+        if let Some(member) = of_images {
+            let (path, instead) = (member.path().to_owned(), "it is for services with an image");
+            return Err(ComposeError::NotDone { path, instead });
+        }
+        let ignored = |one: Place<'_>| {
+            format!("{} is ignored: a command has the network of its node", one.path())
+        };
+        warnings.extend(place.member("networks").map(ignored));
+    } else {
+        *options = container::read(place, beside, around, warnings)?;
+        (options.network, options.networks) = beside.networks.of_service(key, place, warnings)?;
+    }
+    container::read_streams(place, options)?;
+    warnings.extend(start.drop_streams_of_command().map(|why| format!("{}: {why}", place.path())));
+    Ok(start)
+}
+
 /// What a text stands for, unless it is empty.
 fn said<T, E: std::fmt::Display>(
     place: &Place<'_>,
@@ -186,7 +206,7 @@ fn refuse(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeEr
         if let Some((_, instead)) = not_done {
             return Err(ComposeError::NotDone { path: member.path().to_owned(), instead });
         }
-        if IGNORED.contains(&name) && name != "networks" {
+        if IGNORED.contains(&name) {
             warnings.push(format!("{} is passed over", member.path()));
         } else if ![KNOWN, container::KNOWN, IGNORED].iter().any(|known| known.contains(&name)) {
             let path = place.path().to_owned();

@@ -70,7 +70,7 @@ fn stack(text: &str) -> Result<Stack, ComposeError> {
 #[test]
 fn a_service_is_what_its_flags_would_make_it() {
     let stack = stack(WHOLE).unwrap();
-    assert_eq!(stack.warnings, [service::NETWORKS_IGNORED]);
+    assert_eq!(stack.warnings, [""; 0]);
     let [web, job] = &stack.services[..] else { panic!("there are two") };
     let spec = &web.spec;
     let task = &spec.task;
@@ -299,4 +299,36 @@ networks: { outside: { external: true, name: host } }
     assert_eq!(web.registry.as_ref().unwrap().source, "ghcr");
     let [warning] = &stack.warnings[..] else { panic!("{:?}", stack.warnings) };
     assert!(warning.starts_with("there is no routing mesh"), "{warning}");
+}
+
+#[test]
+fn containers_are_found_by_their_keys_in_the_networks_that_they_name_or_in_the_default_one() {
+    let stack = stack(
+        "
+services:
+  db: { image: box, logging: { driver: local, options: { max-size: 1m } }, tty: true }
+  web: { image: box, networks: { outer: , inner: { aliases: [www], ipv4_address: 10.0.0.5 } } }
+  cron: { command: [sleep, '1'], logging: { driver: none } }
+networks: { inner: { internal: true }, outer: { external: true, name: proxy } }",
+    )
+    .unwrap();
+    let joined = |service: &StackService| {
+        let networks = service.spec.task.networks().iter();
+        networks.map(|one| format!("{}:{}", one.network, one.aliases.join(","))).collect::<Vec<_>>()
+    };
+    let joined: Vec<_> = stack.services.iter().map(joined).collect();
+    assert_eq!(joined, [vec!["shop_default:db"], vec!["shop_inner:www,web", "proxy:web"], vec![]]);
+    let options = stack.services[0].spec.task.start().options;
+    assert_eq!(
+        (options.log.name.as_str(), options.log.options.len(), options.has_tty),
+        ("local", 1, true)
+    );
+    let warned: Vec<_> =
+        stack.warnings.iter().map(|one| one.split([' ', ':']).next().unwrap()).collect();
+    assert_eq!(
+        warned,
+        ["networks.inner.internal", "services.web.networks.inner.ipv4_address", "services.cron"]
+    );
+    let unknown = self::stack("services: { db: { image: box, networks: [typo] } }");
+    assert!(unknown.is_err_and(|error| error.to_string().contains("network typo is not among")));
 }

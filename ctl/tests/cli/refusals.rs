@@ -121,10 +121,10 @@ fn a_service_command_that_does_not_parse_ends_with_125_and_the_usage() {
             "source is required when specifying a bind mount",
         ),
         (
-            &["service", "create", "--network-add", "x", "web"],
-            "--network-add is not done here: this swarm has no networks of its own",
+            &["service", "create", "--endpoint-mode", "vip", "web"],
+            "--endpoint-mode is not done here: there are no virtual addresses",
         ),
-        (&["service", "create", "--tty", "x"], "--tty is not done here: a task has no terminal"),
+        (&["service", "create", "--network", "container:db", "x"], "invalid name of a network"),
         (
             &["service", "create", "--name", "n", "--restart-delay", "5", "x"],
             "expected a time such as 500ms, 10s, 1m30s or 2h",

@@ -258,6 +258,28 @@ pub struct ContainerOptions {
     /// From -1000 to 1000.
     #[prost(sint32, tag = "22")]
     pub oom_score_adj: i32,
+    #[prost(message, repeated, tag = "23")]
+    pub networks: ::prost::alloc::vec::Vec<Attachment>,
+    /// Empty for the engine's own choice.
+    #[prost(string, tag = "24")]
+    pub log_driver: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "25")]
+    pub log_options: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(bool, tag = "26")]
+    pub has_tty: bool,
+    #[prost(bool, tag = "27")]
+    pub is_stdin_open: bool,
+}
+/// A service's place in a network with a name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attachment {
+    #[prost(string, tag = "1")]
+    pub network: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Mount {

@@ -1365,6 +1365,8 @@ pub struct Task {
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
     #[prost(message, optional, tag = "12")]
     pub endpoint: ::core::option::Option<Endpoint>,
+    #[prost(message, optional, tag = "13")]
+    pub log_driver: ::core::option::Option<Driver>,
     /// Ours: what the task is, as it stands in the log.
     #[prost(bytes = "vec", tag = "1000")]
     pub coffer_spec: ::prost::alloc::vec::Vec<u8>,
@@ -1526,6 +1528,8 @@ pub struct ContainerSpec {
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "12")]
     pub secrets: ::prost::alloc::vec::Vec<ValueReference>,
+    #[prost(bool, tag = "13")]
+    pub tty: bool,
     #[prost(string, tag = "14")]
     pub hostname: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "15")]
@@ -1535,6 +1539,8 @@ pub struct ContainerSpec {
     /// "ADDRESS NAME".
     #[prost(string, repeated, tag = "17")]
     pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "18")]
+    pub open_stdin: bool,
     #[prost(bool, tag = "19")]
     pub read_only: bool,
     #[prost(string, tag = "20")]

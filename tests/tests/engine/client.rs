@@ -78,8 +78,6 @@ impl Both<'_> {
                 run.stdout = lines.join("\n");
             }
         }
-        // This swarm has no networks, and says so.
-        own.stderr = own.stderr.replace(NO_NETWORK, "");
         // What was not said is shown with its default, or not at all.
         for run in [&mut own, &mut swarm] {
             run.stdout =
@@ -130,9 +128,6 @@ fn docker_says_the_same_of_a_coffer_manager_and_of_a_swarm() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     daemon.end();
 }
-
-const NO_NETWORK: &str = "network demo_default: tasks have the network of their runner, for this swarm has none of its \
-                          own\n";
 
 const DEFAULTS: &[&str] = &[
     r#""UpdateConfig":{"Parallelism":1,"FailureAction":"pause","Monitor":5000000000,"MaxFailureRatio":0,"Order":"stop-first"},"#,

@@ -92,6 +92,9 @@ pub const CONTAINER_IDS: Level = Level(13);
 /// Since when tasks are placed by the platforms of their image.
 const PLATFORMS: Level = Level(13);
 
+/// Since when containers may have networks with a name, a log driver and a terminal.
+pub const NETWORKS_AND_LOGS: Level = Level(13);
+
 impl fmt::Display for Level {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

@@ -27,6 +27,8 @@ pub const GRANTS_MAX: usize = 1_000;
 pub const SERVICE_ENTRIES_MAX: usize = 5_000;
 /// Mounts of a container, its ports, and each other list of its options.
 pub const CONTAINER_ENTRIES_MAX: usize = 100;
+/// Of a network, and of an alias in it: a stack's name and another one, with room to spare.
+pub const NETWORK_NAME_BYTES_MAX: usize = 128;
 /// The least that a container can be held to: a thousandth of a processor. Swarm's.
 pub const NANO_CPUS_MIN: u64 = 1_000_000;
 /// The same of memory. Swarm's.

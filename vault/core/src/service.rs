@@ -19,6 +19,7 @@ mod container;
 mod health;
 mod image;
 mod mode;
+mod network;
 mod placement;
 mod restart;
 mod signal;
@@ -32,12 +33,13 @@ mod word;
 
 pub use change::{ChangeError, needs_root, refuse_stale_pins};
 pub use container::{
-    ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
-    Protocol, Reserved, Source, Ulimit, Volume,
+    ContainerError, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port,
+    Privileges, Protocol, Reserved, Source, Ulimit, Volume,
 };
 pub use health::{Checks, Health, Verdict};
 pub use image::{Image, ImageError, ImageRef, ImageUser};
 pub use mode::Mode;
+pub use network::{ACROSS_NODES, Attachment, NETWORK_LABEL, NetworkError};
 pub use placement::{Attribute, Constraint, Placement, PlacementError, Platform, Preference};
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
@@ -120,7 +122,7 @@ pub enum SpecError {
     #[error("the share of tasks that may fail is a number from 0 to 1")]
     Share,
     #[error(
-        "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, ports, reservations, ulimits or capabilities"
+        "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, networks, ports, reservations, ulimits or capabilities"
     )]
     ForImages,
     #[error(
@@ -306,6 +308,16 @@ impl TaskSpec {
             || self.delivery != Delivery::default()
             || self.hostname.as_ref().is_some_and(|name| is_template(name.as_str()));
         if is_newer { HEALTH } else { Level::FIRST }
+    }
+
+    /// The networks with a name that its containers join.
+    pub fn networks(&self) -> &[Attachment] {
+        self.image.as_ref().map_or(&[], |image| &image.options.networks)
+    }
+
+    /// Whether its containers have a terminal: what they write is one stream then.
+    pub fn has_tty(&self) -> bool {
+        self.image.as_ref().is_some_and(|image| image.options.has_tty)
     }
 
     /// Whether its tasks are given any secret.

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{HOST, HeaderValue, UPGRADE};
+use hyper::http::uri::InvalidUri;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -48,11 +49,11 @@ impl Engine {
     }
 
     /// One question of our own.
-    pub(crate) async fn ask(&self, path: &'static str) -> Result<Value, Refused> {
+    pub(crate) async fn ask(&self, path: &str) -> Result<Value, Refused> {
         let asking = async {
             let mut sender = connect(&self.socket).await?;
             let mut request = Request::new(Empty::<Bytes>::new());
-            *request.uri_mut() = hyper::Uri::from_static(path);
+            *request.uri_mut() = path.parse().map_err(|error: InvalidUri| broken(&error))?;
             request.headers_mut().insert(HOST, HeaderValue::from_static("docker"));
             let answer = sender.send_request(request).await.map_err(|error| broken(&error))?;
             let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;

@@ -14,6 +14,7 @@ mod logs;
 mod networks;
 mod nodes;
 mod query;
+mod reach;
 mod refused;
 mod root_certificate;
 mod root_change;

@@ -25,6 +25,8 @@ struct Wanted {
     streams: Vec<u8>,
     timestamps: bool,
     details: bool,
+    /// Clients read what a terminal wrote without headers.
+    is_raw: bool,
     /// One task alone.
     task: Option<String>,
     service: String,
@@ -38,8 +40,8 @@ pub(crate) async fn of_service(
     query: &Query,
     version: u32,
 ) -> Answer {
-    let service = services::find(backend, reference).await?.id;
-    follow(backend, service, None, query, version).await
+    let service = services::find(backend, reference).await?;
+    follow(backend, (service.id, service.spec.task.has_tty()), None, query, version).await
 }
 
 pub(crate) async fn of_task(
@@ -48,13 +50,15 @@ pub(crate) async fn of_task(
     query: &Query,
     version: u32,
 ) -> Answer {
-    let (task, _) = tasks::find(backend, reference).await?;
-    follow(backend, task.service_id, Some(task.id), query, version).await
+    let (task, shown) = tasks::find(backend, reference).await?;
+    // As the task's template is shown, for clients go by that.
+    let is_raw = !task.is_outdated && shown.service(&task).is_some_and(|of| of.spec.task.has_tty());
+    follow(backend, (task.service_id, is_raw), Some(task.id), query, version).await
 }
 
 async fn follow(
     backend: &Backend,
-    service: String,
+    (service, is_raw): (String, bool),
     task: Option<String>,
     query: &Query,
     version: u32,
@@ -80,6 +84,7 @@ async fn follow(
         streams,
         timestamps: query.flag("timestamps"),
         details: query.flag("details"),
+        is_raw,
         task,
         service,
         nodes: known.map(|node| (node.hostname, node.id)).collect(),
@@ -89,7 +94,7 @@ async fn follow(
         Ok(line) => wanted.frame(&line).map(|bytes| Ok(Frame::data(Bytes::from(bytes)))),
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
-    let kind = if version >= MULTIPLEXED_SINCE {
+    let kind = if version >= MULTIPLEXED_SINCE && !is_raw {
         "application/vnd.docker.multiplexed-stream"
     } else {
         "application/vnd.docker.raw-stream"
@@ -124,6 +129,9 @@ impl Wanted {
         }
         text.extend_from_slice(&line.line);
         text.push(b'\n');
+        if self.is_raw {
+            return Some(text);
+        }
         let length = u32::try_from(text.len()).unwrap_or(u32::MAX).to_be_bytes();
         Some([&[stream, 0, 0, 0], &length[..], &text].concat())
     }
@@ -139,6 +147,7 @@ mod tests {
             streams: vec![2],
             timestamps: true,
             details: true,
+            is_raw: false,
             task: None,
             service: "s".to_owned(),
             nodes: [("host".to_owned(), "n".to_owned())].into(),

@@ -1,30 +1,44 @@
-//! `/networks`, as far as stacks need it. This swarm has no networks: a stack's own one is there as long as the stack
-//! has services, and its tasks have the network of their runner. All others are the engine's.
+//! `/networks`, as far as services need it. A network of the swarm is a name: on each node that runs a task in it, it is a bridge of
+//! the engine. It is known while services name it, or while a config stands for it, which `network create` makes. All others are
+//! the engine's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
+use proto::v1;
 use serde_json::{Value, json};
+use service_spec::given::Given;
+use vault_core::filter::Pairs;
+use vault_core::service::{Attachment, NETWORK_LABEL};
 
 use crate::answer::{Answer, created, done, ok};
+use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
 use crate::{Backend, body, services};
-use service_spec::given::Given;
 
-const NONE_HERE: &str =
-    "this swarm has no networks of its own: tasks have the network of their runner";
+const NO_OVERLAY: &str = "this swarm has no overlay networks: on each node this one is a bridge, and its tasks reach only those on the same node";
 /// On each part of a stack: the stack's name.
 const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
+/// Before the IDs in a list of a stack's networks, and no others: clients bring them back when the stack is gone.
+const OF_STACK: &str = "stack.";
+/// Behind the name of the config that stands for a network.
+const CONFIG_SUFFIX: &str = ".network";
 
-fn stack_of(labels: &BTreeMap<String, String>) -> Option<&str> {
-    labels.get(STACK).map(String::as_str)
+/// A network of the swarm. Its name is its ID.
+#[derive(Default)]
+struct Network {
+    labels: BTreeMap<String, String>,
+    /// The ID of the config that stands for it.
+    config: Option<String>,
+    /// One of the services that name it.
+    used_by: Option<String>,
 }
 
-/// Answers for the networks of stacks, and leaves the others to the engine.
+/// Answers for the networks of the swarm, and leaves the others to the engine.
 pub(crate) async fn answer(
     backend: &Backend,
     path: &[&str],
@@ -33,38 +47,41 @@ pub(crate) async fn answer(
 ) -> Answer {
     let method = request.method().clone();
     match (method.as_str(), path) {
-        ("GET", []) if query.text("filters").contains(STACK) || backend.engine.is_none() => {
-            list(backend, query).await
-        }
+        ("GET", [] | [""]) => list(backend, query, request).await,
         ("POST", ["create"]) => {
             let (head, body) = request.into_parts();
             let bytes = body::all(body).await?;
             let value = body::json(&head, &bytes)?;
             let given = Given::of(&value)?;
-            if let Some(stack) = stack_of(&given.labels("Labels")?) {
-                return created(&json!({ "Id": id_of(stack), "Warning": NONE_HERE }));
+            let is_of_stack = given.labels("Labels")?.contains_key(STACK);
+            if is_of_stack || given.text("Driver")? == "overlay" || given.text("Scope")? == "swarm"
+            {
+                return create(backend, given, is_of_stack).await;
             }
-            pass(backend, Request::from_parts(head, Full::new(bytes))).await
+            pass(backend, "a network of one engine", Request::from_parts(head, Full::new(bytes)))
+                .await
         }
         // It goes with its stack.
-        ("DELETE", [id]) if id.starts_with(OURS) => done(StatusCode::NO_CONTENT),
-        ("GET", [id]) if id.starts_with(OURS) => {
-            let stacks = stacks(backend).await?;
-            let stack = stacks.iter().find(|stack| *id == id_of(stack));
-            let missing = || Refused::new(StatusCode::NOT_FOUND, format!("network {id} not found"));
-            ok(&shown(stack.ok_or_else(missing)?))
-        }
+        ("DELETE", [id]) if id.starts_with(OF_STACK) => done(StatusCode::NO_CONTENT),
         // Those that every node has: a client asks for what it names.
         ("GET", [name @ ("host" | "bridge" | "none")])
             if query.text("scope") == "swarm" || backend.engine.is_none() =>
         {
             ok(&json!({ "Name": name, "Id": name, "Scope": "swarm", "Driver": name, "Labels": {} }))
         }
-        _ => pass(backend, request).await,
+        ("GET" | "DELETE", [id]) => {
+            let name = id.strip_prefix(OF_STACK).unwrap_or(id);
+            match all_beside_engine(backend).await?.remove(name) {
+                Some(network) if method == "GET" => ok(&shown(name, name, &network)),
+                Some(network) => remove(backend, name, network).await,
+                None => pass(backend, &format!("network {id}"), request).await,
+            }
+        }
+        _ => pass(backend, "a network of one engine", request).await,
     }
 }
 
-async fn pass<B>(backend: &Backend, request: Request<B>) -> Answer
+async fn pass<B>(backend: &Backend, what: &str, request: Request<B>) -> Answer
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>
         + Send
@@ -72,42 +89,141 @@ where
 {
     match &backend.engine {
         Some(engine) => engine.pass(request).await,
-        None => Err(Refused::new(StatusCode::NOT_FOUND, NONE_HERE)),
+        None => Err(Refused::new(
+            StatusCode::NOT_FOUND,
+            format!(
+                "{what} not found: no Docker Engine is open to you here. For services, use 'docker network create -d overlay'"
+            ),
+        )),
     }
 }
 
-/// How IDs of stacks' networks begin, and no others: clients bring them back when the stack is gone.
-const OURS: &str = "stack.";
-
-fn network_of(stack: &str) -> String {
-    format!("{stack}_default")
+/// The engine's networks do not depend on whether the swarm answers.
+async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
+    match all(backend).await {
+        Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
+        all => all,
+    }
 }
 
-fn id_of(stack: &str) -> String {
-    format!("{OURS}{stack}_default")
+async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
+    let mut all: BTreeMap<String, Network> = BTreeMap::new();
+    for service in services::all(backend).await? {
+        let stack = service.spec.labels.as_map().get(STACK);
+        for Attachment { network: name, .. } in service.spec.task.networks() {
+            let network = all.entry(name.clone()).or_default();
+            network.used_by = Some(service.spec.name.to_string());
+            let own = stack.filter(|stack| name.starts_with(&format!("{stack}_")));
+            network.labels.extend(own.map(|stack| (STACK.to_owned(), stack.clone())));
+        }
+    }
+    let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
+    let mut after = Some(String::new());
+    while let Some(from) = after {
+        let request = v1::ListValuesRequest { limit: 0, after: from, filters: filters.clone() };
+        let page = ask(calls::configs(&backend.calls).list(request)).await?;
+        for v1::Value { id, spec, .. } in page.values {
+            let v1::ValueSpec { name, mut labels, .. } = spec.unwrap_or_default();
+            let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
+            labels.remove(NETWORK_LABEL);
+            let network = all.entry(name.to_owned()).or_default();
+            (network.labels, network.config) = (labels, Some(id));
+        }
+        after = Some(page.next).filter(|next| !next.is_empty());
+    }
+    Ok(all)
 }
 
-async fn stacks(backend: &Backend) -> Result<BTreeSet<String>, Refused> {
-    let services = services::all(backend).await?;
-    let labels = services.iter().filter_map(|service| stack_of(service.spec.labels.as_map()));
-    Ok(labels.map(str::to_owned).collect())
+/// Refuses what a bridge would not do.
+fn parse_name(given: Given<'_>) -> Result<String, Refused> {
+    given.only(&[
+        "Name",
+        "CheckDuplicate",
+        "Driver",
+        "Scope",
+        "Attachable",
+        "Labels",
+        "Options",
+        "IPAM",
+        "EnableIPv4",
+    ])?;
+    let driver = given.text("Driver")?;
+    if !["", "overlay", "bridge"].contains(&driver.as_str()) {
+        return Err(Refused::unsupported(&format!("network driver {driver}")));
+    }
+    // Nothing of it leaves its node.
+    given.object("Options")?.only(&["encrypted"])?;
+    let ipam = given.object("IPAM")?;
+    if ipam.only(&["Driver"]).is_err() || !["", "default"].contains(&ipam.text("Driver")?.as_str())
+    {
+        return Err(Refused::unsupported("IPAM (subnets and addresses of a network)"));
+    }
+    let named = Attachment::parse(given.text("Name")?, Vec::new());
+    Ok(named.map_err(|error| Refused::bad(error.to_string()))?.network)
 }
 
-fn shown(stack: &str) -> Value {
-    json!({
-        "Name": network_of(stack),
-        "Id": id_of(stack),
-        "Scope": "swarm",
-        "Driver": "overlay",
-        "Labels": { STACK: stack },
-    })
+/// That of a stack needs no config: its services follow at once.
+async fn create(backend: &Backend, given: Given<'_>, is_of_stack: bool) -> Answer {
+    let name = parse_name(given)?;
+    if !is_of_stack {
+        if all(backend).await?.contains_key(&name) {
+            let text = format!("network with name {name} already exists");
+            return Err(Refused::new(StatusCode::CONFLICT, text));
+        }
+        let mut labels = given.labels("Labels")?;
+        labels.insert(NETWORK_LABEL.to_owned(), name.clone());
+        let spec =
+            v1::ValueSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
+        let value = format!("Stands for network {name}. To remove it: docker network rm {name}\n");
+        let values = vec![v1::NewValue { spec: Some(spec), value: value.into(), version_limit: 0 }];
+        let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
+        ask(calls::configs(&backend.calls).create(request)).await?;
+    }
+    created(&json!({ "Id": name, "Warning": NO_OVERLAY }))
 }
 
-async fn list(backend: &Backend, query: &Query) -> Answer {
+async fn remove(backend: &Backend, name: &str, network: Network) -> Answer {
+    if let Some(service) = network.used_by {
+        return Err(Refused::bad(format!("network {name} is in use by service {service}")));
+    }
+    let request = v1::RemoveValueRequest { reference: network.config.unwrap_or_default() };
+    ask(calls::configs(&backend.calls).remove(request)).await?;
+    done(StatusCode::NO_CONTENT)
+}
+
+fn shown(id: &str, name: &str, network: &Network) -> Value {
+    json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Labels": network.labels })
+}
+
+fn fits(wanted: &Pairs, name: &str, network: &Network) -> bool {
+    let is_dangling = network.used_by.is_none();
+    wanted.admits_labels("label", &network.labels)
+        && wanted.admits("name", |part| name.contains(part))
+        && wanted.admits("id", |start| name.starts_with(start))
+        // Scripts look for it as they made it.
+        && wanted.admits("driver", |driver| ["bridge", "overlay"].contains(&driver))
+        && wanted.admits("scope", |scope| scope == "swarm")
+        && wanted.admits("type", |kind| kind == "custom")
+        && wanted.admits("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
+}
+
+async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> Answer {
     let wanted = query.wanted(FILTERS)?;
-    let fits = |stack: &&String| {
-        wanted.admits_labels("label", &[(STACK.to_owned(), (*stack).clone())].into())
-            && wanted.admits("name", |name| network_of(stack).contains(name))
-    };
-    ok(&stacks(backend).await?.iter().filter(fits).map(|stack| shown(stack)).collect())
+    let is_for_stack = query.text("filters").contains(STACK);
+    let all = if is_for_stack { all(backend).await? } else { all_beside_engine(backend).await? };
+    let prefix = if is_for_stack { OF_STACK } else { "" };
+    let own = all.iter().filter(|(name, network)| fits(&wanted, name, network));
+    let mut listed: Vec<_> =
+        own.map(|(name, network)| shown(&format!("{prefix}{name}"), name, network)).collect();
+    if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
+        if listed.is_empty() {
+            return engine.pass(request).await;
+        }
+        let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
+        let theirs = engine.ask(path).await?;
+        // The bridges that stand for ours are listed already.
+        let is_other = |one: &&Value| !one["Labels"][NETWORK_LABEL].is_string();
+        listed.extend(theirs.as_array().into_iter().flatten().filter(is_other).cloned());
+    }
+    ok(&listed.into())
 }

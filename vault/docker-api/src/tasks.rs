@@ -12,7 +12,7 @@ use crate::answer::{self, Answer, ok};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{nodes, services, time};
+use crate::{nodes, reach, services, time};
 
 const FILTERS: &[&str] =
     &["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
@@ -24,6 +24,11 @@ async fn all(backend: &Backend) -> Result<(Vec<v1::Task>, Shown), Refused> {
     let services = services::all(backend).await?;
     let waiting: Vec<_> = services.iter().flat_map(|service| waiting(service, &tasks)).collect();
     tasks.extend(waiting);
+    if services.iter().any(|service| !service.spec.task.networks().is_empty()) {
+        let nodes = nodes::all(backend).await?.nodes.into_iter();
+        let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
+        reach::warn(&mut tasks, &services, &engines);
+    }
     Ok((tasks, Shown::new(services)))
 }
 

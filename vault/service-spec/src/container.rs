@@ -5,8 +5,8 @@ use proto::spec;
 use serde_json::{Map, Value, json};
 use vault_core::labels::Labels;
 use vault_core::service::{
-    ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges, Protocol, Reserved,
-    Source, TaskSpec, Ulimit, Volume, Word,
+    Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
+    Protocol, Reserved, Source, TaskSpec, Ulimit, Volume, Word,
 };
 use vault_core::task::ContainerStatus;
 
@@ -21,6 +21,10 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
     let ulimit = |ulimit: &Ulimit| {
         let Ulimit { name, soft, hard } = ulimit.clone();
         spec::Ulimit { name, soft, hard }
+    };
+    let attachment = |attachment: &Attachment| {
+        let Attachment { network, aliases } = attachment.clone();
+        spec::Attachment { network, aliases }
     };
     let message = spec::ContainerOptions {
         labels: labels.as_map().clone(),
@@ -45,6 +49,11 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
         init: options.init,
         has_no_health_check: options.has_no_health_check,
         oom_score_adj: options.oom_score_adj.into(),
+        networks: options.networks.iter().map(attachment).collect(),
+        log_driver: options.log.name.clone(),
+        log_options: options.log.options.clone(),
+        has_tty: options.has_tty,
+        is_stdin_open: options.is_stdin_open,
     };
     Some(message).filter(|_| *options != ContainerOptions::default())
 }
@@ -52,6 +61,8 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
 pub(super) fn from_message(
     message: spec::ContainerOptions,
 ) -> Result<ContainerOptions, MessageError> {
+    let networks = message.networks.into_iter();
+    let networks = networks.map(|one| Attachment::parse(one.network, one.aliases));
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
@@ -84,6 +95,10 @@ pub(super) fn from_message(
         has_no_health_check: message.has_no_health_check,
         oom_score_adj: i16::try_from(message.oom_score_adj)
             .map_err(|_| MessageError::Range { field: "oom_score_adj" })?,
+        networks: networks.collect::<Result<_, _>>()?,
+        log: LogDriver { name: message.log_driver, options: message.log_options },
+        has_tty: message.has_tty,
+        is_stdin_open: message.is_stdin_open,
     })
 }
 
@@ -169,6 +184,8 @@ pub(super) const FIELDS: &[&str] = &[
     "CapabilityDrop",
     "Ulimits",
     "OomScoreAdj",
+    "TTY",
+    "OpenStdin",
 ];
 
 /// The fields, in Docker's order where a client prints them.
@@ -185,6 +202,8 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("Groups", json!(privileges.groups)),
         ("Hosts", dns.hosts.iter().map(|host| host_to(host)).collect()),
         ("DNSConfig", dns_config),
+        ("TTY", if_set(options.has_tty)),
+        ("OpenStdin", if_set(options.is_stdin_open)),
         ("ReadOnly", if_set(options.is_read_only)),
         ("Init", json!(options.init)),
         ("Sysctls", or_nothing(json!(sysctls))),
@@ -215,10 +234,14 @@ pub(super) fn read(
         let (soft, hard) = (ulimit.signed("Soft")?, ulimit.signed("Hard")?);
         Ok::<_, GivenError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
     };
+    let (network, networks) = read_networks(task, service)?;
+    let log = task.object("LogDriver")?;
+    log.only(&["Name", "Options"])?;
     Ok(ContainerOptions {
         labels: labels(container, "Labels")?,
         mounts: mounts.collect::<Result<_, _>>()?,
-        network: read_network(task, service, warnings)?,
+        network,
+        networks,
         ports: read_ports(service.object("EndpointSpec")?, warnings)?,
         limits: Limits {
             nano_cpus: amount(limits, "NanoCPUs")?,
@@ -247,6 +270,9 @@ pub(super) fn read(
         has_no_health_check: container.object("Healthcheck")?.texts("Test")? == ["NONE"],
         oom_score_adj: i16::try_from(container.signed("OomScoreAdj")?)
             .map_err(|_| bad("invalid OomScoreAdj"))?,
+        log: LogDriver { name: log.text("Name")?, options: log.labels("Options")? },
+        has_tty: container.flag("TTY")?,
+        is_stdin_open: container.flag("OpenStdin")?,
     })
 }
 
@@ -266,25 +292,24 @@ fn host_to(host: &str) -> String {
     format!("{address} {name}")
 }
 
-/// Those that every node has; others are accepted and said to mean nothing.
-fn read_network(
+/// One that every node has, or those with a name. Older clients name them beside the task, and not in it.
+fn read_networks(
     task: Given<'_>,
     service: Given<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<Network, GivenError> {
-    let mut found = Network::default();
-    for network in task.objects("Networks")?.into_iter().chain(service.objects("Networks")?) {
+) -> Result<(Network, Vec<Attachment>), GivenError> {
+    let own = task.objects("Networks")?;
+    let given = if own.is_empty() { service.objects("Networks")? } else { own };
+    let mut named = Vec::new();
+    for network in &given {
+        network.only(&["Target", "Aliases"])?;
         let name = network.text("Target")?;
-        match Network::parse_word(&name) {
-            Some(known) => found = known,
-            // Docker's name for what an engine gives to all.
-            None if name == "bridge" => found = Network::Runner,
-            None => warnings.push(format!(
-                "network {name}: tasks have the network of their runner, for this swarm has none of its own"
-            )),
+        match Network::predefined(&name) {
+            Some(known) if given.len() == 1 => return Ok((known, named)),
+            Some(_) => return Err(bad(format!("network {name} cannot be used beside others"))),
+            None => named.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
         }
     }
-    Ok(found)
+    Ok((Network::default(), named))
 }
 
 fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Port>, GivenError> {
@@ -421,7 +446,18 @@ pub(super) fn resources(options: &ContainerOptions) -> Value {
 
 pub(super) fn networks(options: &ContainerOptions) -> Value {
     let named = Some(options.network).filter(|network| *network != Network::default());
-    named.map(|network| json!({ "Target": network.word() })).into_iter().collect()
+    let attachment = |Attachment { network, aliases }: &Attachment| {
+        filled(vec![("Target", network.as_str().into()), ("Aliases", json!(aliases))])
+    };
+    let named = named.map(|network| json!({ "Target": network.word() }));
+    named.into_iter().chain(options.networks.iter().map(attachment)).collect()
+}
+
+pub(super) fn log_driver(LogDriver { name, options }: &LogDriver) -> Value {
+    or_nothing(filled(vec![
+        ("Name", name.as_str().into()),
+        ("Options", or_nothing(json!(options))),
+    ]))
 }
 
 pub(super) fn endpoint(task: &TaskSpec) -> Value {

@@ -157,6 +157,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("RestartPolicy", restart(spec.restart)),
         ("Placement", placement(&spec.placement)),
         ("Networks", container::networks(&options)),
+        ("LogDriver", container::log_driver(&options.log)),
         ("ForceUpdate", task.forced.into()),
         ("Runtime", RUNTIME.into()),
     ])
@@ -274,6 +275,7 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
         "Networks",
         "Runtime",
         "Resources",
+        "LogDriver",
     ])?;
     if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
         let what = "another runtime of a service than container";
@@ -282,12 +284,13 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
     let (mut warnings, described) = (Vec::new(), template.object("ContainerSpec")?);
     let mut task = read_task(described, before.map(|spec| spec.task.as_ref()))?;
     let options = container::read(described, template, given, &mut warnings)?;
-    let start = Start {
+    let mut start = Start {
         image: described.text("Image")?,
         user: described.text("User")?,
         options,
         ..Start::default()
     };
+    warnings.extend(start.drop_streams_of_command().map(str::to_owned));
     let (entrypoint, arguments) = (described.texts("Command")?, described.texts("Args")?);
     let entrypoint = if start.image.is_empty() {
         // A command of the node has no entry point but itself.

@@ -17,6 +17,8 @@ pub enum MessageError {
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),
     #[error(transparent)]
+    Network(#[from] vault_core::service::NetworkError),
+    #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]
     Target(#[from] TargetError),

@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value, json};
 use service_spec::docker;
-use vault_core::service::{ContainerOptions, Network, Port, Protocol, Source};
+use vault_core::service::{
+    Attachment, ContainerOptions, LogDriver, Network, Port, Protocol, Source,
+};
 
 use super::filling::Filler;
 use super::run_error::RunError;
@@ -35,6 +37,8 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         labels: _,
         mounts,
         network,
+        // Its names in them are those of its service.
+        networks: _,
         ports,
         limits,
         // What is kept free, the scheduler sees to.
@@ -47,6 +51,9 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         init,
         has_no_health_check: _,
         oom_score_adj,
+        log,
+        has_tty,
+        is_stdin_open,
     } = options;
     let mut host = Map::new();
     let network = match network {
@@ -79,8 +86,29 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         }
     }
     host.extend(init.map(|init| ("Init".to_owned(), init.into())));
+    if *log != LogDriver::default() {
+        host.insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
+    }
     let exposed = ports.iter().map(|port| (inside(*port), json!({}))).collect::<Map<_, _>>();
-    json!({"HostConfig": host, "ExposedPorts": exposed})
+    let mut settings = json!({"HostConfig": host, "ExposedPorts": exposed});
+    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|one| *one.1) {
+        settings[name] = true.into();
+    }
+    settings
+}
+
+/// Puts the container into its first network, in place of the engine's own. Engines before 25 take no more at its creation.
+pub(super) fn with_network(
+    mut settings: Value,
+    first: Option<&Attachment>,
+    service: &str,
+) -> Value {
+    if let Some(first) = first {
+        settings["HostConfig"]["NetworkMode"] = first.network.as_str().into();
+        settings["NetworkingConfig"]["EndpointsConfig"][&first.network] =
+            json!({"Aliases": first.names(service)});
+    }
+    settings
 }
 
 fn inside(port: Port) -> String {

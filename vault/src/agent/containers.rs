@@ -1,7 +1,7 @@
 //! The containers of this node's tasks, as a whole: none goes on that no task has. Mostly each ends with its task; one
-//! whose helper was killed is found here.
+//! whose helper was killed is found here. The same goes for the bridges between them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -12,8 +12,10 @@ use rustix::mount::UnmountFlags;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use vault_core::id::TaskId;
+use vault_core::service::Attachment;
 
-use crate::runner::Engine;
+use crate::os::unix_http::LocalError;
+use crate::runner::{BridgeError, Engine};
 
 /// Beside the socket: where a container's files are on their way to it.
 pub(super) const WAY: &str = "way-";
@@ -23,7 +25,10 @@ const AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct Containers {
     pub engine: Engine,
     pub node_id: String,
-    ours: Mutex<BTreeSet<TaskId>>,
+    /// With the names of their networks.
+    ours: Mutex<BTreeMap<TaskId, Vec<String>>>,
+    /// Held while bridges are made or removed: one that a task has found there stays.
+    bridges: tokio::sync::Mutex<()>,
     /// A task is over, or all of this is.
     ended: Arc<Notify>,
 }
@@ -41,16 +46,35 @@ impl Containers {
         node_id: String,
         held: impl Iterator<Item = TaskId>,
     ) -> Arc<Self> {
-        let ours = Mutex::new(held.collect());
-        let all = Arc::new(Self { engine, node_id, ours, ended: Arc::default() });
+        let ours = Mutex::new(held.map(|task| (task, Vec::new())).collect());
+        let (bridges, ended) = Default::default();
+        let all = Arc::new(Self { engine, node_id, ours, bridges, ended });
         tokio::spawn(sweep(Arc::downgrade(&all)));
         all
     }
 
     /// From here on a container may be there for this task.
-    pub(super) fn have(self: &Arc<Self>, task: TaskId) -> Ours {
-        self.ours.lock().insert(task);
+    pub(super) fn have(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> Ours {
+        self.ours.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
         Ours { all: Arc::clone(self), task }
+    }
+
+    /// Makes those that are not there yet, for a task that `have` was told of.
+    pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
+        for Attachment { network, .. } in networks {
+            let _alone = self.bridges.lock().await;
+            self.engine.make_bridge(network, &self.node_id).await?;
+        }
+        Ok(())
+    }
+
+    async fn sweep(&self) -> Result<(), LocalError> {
+        let is_held =
+            |task: &str| TaskId::parse(task).is_ok_and(|task| self.ours.lock().contains_key(&task));
+        self.engine.sweep(&self.node_id, is_held).await?;
+        let is_wanted = |name: &str| self.ours.lock().values().flatten().any(|one| one == name);
+        let _alone = self.bridges.lock().await;
+        self.engine.sweep_bridges(&self.node_id, is_wanted).await
     }
 }
 
@@ -85,10 +109,7 @@ pub(super) fn clear_ways(run_dir: &Path) {
 async fn sweep(all: Weak<Containers>) {
     let mut said = String::new();
     while let Some(containers) = all.upgrade() {
-        let is_held = |task: &str| {
-            TaskId::parse(task).is_ok_and(|task| containers.ours.lock().contains(&task))
-        };
-        let swept = containers.engine.sweep(&containers.node_id, is_held).await;
+        let swept = containers.sweep().await;
         let ended = Arc::clone(&containers.ended);
         drop(containers);
         match swept {

@@ -127,7 +127,8 @@ impl Job {
     ) {
         let id = self.task;
         let mut versions = TaskVersions::new(&self.spec.grants);
-        let _ours = self.containers.as_ref().map(|containers| containers.have(id));
+        let _ours =
+            self.containers.as_ref().map(|containers| containers.have(id, self.spec.networks()));
         let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
         let Some(mut begun) = begun else { return };
         self.reports.name_container(begun.container.take());

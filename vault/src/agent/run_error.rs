@@ -8,7 +8,7 @@ use super::delivery::{DeliveryError, ReplaceError};
 use super::filling::FillError;
 use super::image_credentials::NoCredentials;
 use crate::manager::ValueError;
-use crate::runner::{LaunchError, LimitError};
+use crate::runner::{BridgeError, LaunchError, LimitError};
 
 /// What went wrong.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +35,8 @@ pub(super) enum RunError {
     Registry(#[from] NoCredentials),
     #[error(transparent)]
     Container(#[from] ContainerError),
+    #[error(transparent)]
+    Network(#[from] BridgeError),
     #[error(transparent)]
     Links(#[from] SpecError),
     #[error("target {0}: {1}")]

@@ -130,7 +130,11 @@ impl Job {
             env,
             hostname,
             labels: self.labels(&name, image.options.labels.as_map()),
-            settings: container_settings::settings(options),
+            settings: container_settings::with_network(
+                container_settings::settings(options),
+                options.networks.first(),
+                self.service_name(),
+            ),
             links: links(&self.spec),
             way: self.setup.run_dir.join(format!("{WAY}{}", self.task)),
             test: self.test(),
@@ -159,7 +163,12 @@ impl Job {
         files: &DeliveredFiles,
     ) -> Result<Container, RunError> {
         let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
+        containers.make_bridges(self.spec.networks()).await?;
         let container = Container::make(&containers.engine, spec, registry, mounts).await?;
+        for other in self.spec.networks().iter().skip(1) {
+            let names = other.names(self.service_name());
+            containers.engine.connect(container.id(), &other.network, names).await?;
+        }
         files.admit(&Inside::Container(container.id().into())).map_err(RunError::Admit)?;
         Ok(container)
     }
@@ -209,20 +218,23 @@ impl Job {
 
     /// What Docker says of a task's container.
     fn labels(&self, name: &str, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let (service, service_name) = self.facts.as_ref().map_or_else(Default::default, |facts| {
-            (facts.service.to_string(), facts.service_name.clone())
-        });
+        let service =
+            self.facts.as_ref().map_or_else(String::new, |facts| facts.service.to_string());
         let labels = [
             (runner::NODE_LABEL, self.here.node_id.clone()),
             (runner::TASK_LABEL, self.task.to_string()),
             ("com.docker.swarm.service.id", service),
-            ("com.docker.swarm.service.name", service_name),
+            ("com.docker.swarm.service.name", self.service_name().to_owned()),
             ("com.docker.swarm.task", String::new()),
             ("com.docker.swarm.task.name", name.to_owned()),
         ];
         // Its own stand behind: what the node goes by is not for a service to say.
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value));
         own.clone().into_iter().chain(labels).collect()
+    }
+
+    fn service_name(&self) -> &str {
+        self.facts.as_ref().map_or("", |facts| &facts.service_name)
     }
 
     fn test(&self) -> Vec<String> {

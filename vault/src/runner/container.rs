@@ -8,6 +8,7 @@ mod engine;
 mod frames;
 mod helper;
 mod links;
+mod networks;
 mod output;
 mod place;
 mod plan;
@@ -19,6 +20,7 @@ use std::path::PathBuf;
 pub use engine::Engine;
 pub(crate) use engine::{NODE_LABEL, TASK_LABEL};
 pub(super) use helper::run;
+pub(crate) use networks::BridgeError;
 use serde_json::Value;
 pub(crate) use silence::watch_silence;
 

@@ -48,12 +48,14 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let image = if args.is_command { String::new() } else { words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
     let mut task = TaskSpec { command: words, env, ..TaskSpec::default() };
-    task.set_start(Start {
+    let mut start = Start {
         image,
         entrypoint: args.entrypoint.unwrap_or_default().0,
         user: String::new(),
         options: args.container.options()?,
-    })?;
+    };
+    start.drop_streams_of_command().into_iter().for_each(out::error_line);
+    task.set_start(start)?;
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
         // As in Docker, a job has as many tasks as may run at once, unless it says otherwise.
@@ -197,6 +199,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     start.image = args.image.unwrap_or(start.image);
     start.entrypoint = args.entrypoint.map_or(start.entrypoint, |Words(words)| words);
     args.container.apply(&mut start.options)?;
+    start.drop_streams_of_command().into_iter().for_each(out::error_line);
     task.set_start(start)?;
     if let Some(Words(arguments)) = args.args {
         task.command = arguments;

@@ -29,6 +29,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         }
     };
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
+    let networks = spec.task.networks().iter().map(|one| one.network.as_str());
     let all = [
         ("ID", service.id.clone()),
         ("Name", spec.name.to_string()),
@@ -39,6 +40,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Last update", update.unwrap_or_default()),
         ("Placement", placement(&spec.placement)),
         ("Command", started(spec)),
+        ("Networks", networks.collect::<Vec<_>>().join(", ")),
         ("Ports", ports(&spec.task)),
         ("Limits", limits(spec.task.start().options.limits)),
         ("Secrets", files(Class::Secret).join(", ")),

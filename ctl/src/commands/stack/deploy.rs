@@ -41,6 +41,7 @@ use crate::out;
 use crate::plaintext::Plaintext;
 use service_spec::Service;
 use vault_core::id::ObjectId;
+use vault_core::service::ACROSS_NODES;
 use vault_core::service::TaskSpec;
 use vault_core::versioned::Class;
 
@@ -71,6 +72,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let secrets = with_values(Class::Secret, secrets)?;
     let configs = with_values(Class::Config, configs)?;
     let client = Client::connect(host).await?;
+    warn_of_nodes(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
     let configs = look_up(&client, Class::Config, &args.stack, configs).await?;
     let mut found = Vec::new();
@@ -151,6 +153,20 @@ async fn prune(
         }
     }
     Ok(())
+}
+
+/// Services that share a network find each other on one node alone.
+async fn warn_of_nodes(client: &Client, services: &[StackService]) {
+    let mut networks = services.iter().flat_map(|service| service.spec.task.networks());
+    let mut seen = BTreeSet::new();
+    let Some(shared) = networks.find(|one| !seen.insert(&one.network)) else { return };
+    // Who may not see nodes sees none, and cannot know.
+    if !client.nodes().await.is_ok_and(|nodes| nodes.len() == 1) {
+        out::error_line(format_args!(
+            "network {} does not span nodes: its services find each other only where they run on the same node. If they must talk, {ACROSS_NODES}",
+            shared.network
+        ));
+    }
 }
 
 /// One secret or config on its way. There is no value of what others give.

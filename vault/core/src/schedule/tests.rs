@@ -11,7 +11,9 @@ use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::tests::{grant, granting, image, spec, with};
-use crate::service::{Mode, Placement, Platform, Port, Protocol, ServiceSpec, TICKET_LABEL};
+use crate::service::{
+    Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec, TICKET_LABEL,
+};
 use crate::settings::SettingsChange;
 use crate::state::State;
 use crate::task::{ContainerStatus, TaskStatus};
@@ -431,5 +433,25 @@ fn tasks_go_to_nodes_of_their_platform_alone() {
         assert_eq!(bench.plan(0).changes.is_empty(), expected.is_some(), "{os}/{architecture}");
         let told = obstacle(&bench.state, bench.state.services().iter().next().unwrap());
         assert_eq!(told.as_deref(), expected, "{os}/{architecture}");
+    }
+}
+
+#[test]
+fn joining_a_network_needs_the_right_to_its_name_and_staying_in_it_does_not() {
+    let in_shop = |alias: &str, command: &str| {
+        Box::new(with(image(), |task| {
+            let shop = Attachment::parse("shop_default".to_owned(), vec![alias.to_owned()]);
+            task.image.as_mut().unwrap().options.networks = vec![shop.unwrap()];
+            task.command = vec![command.to_owned()];
+        }))
+    };
+    let (bench, id) = (Bench::with(1, *in_shop("web", "old")), Bench::service());
+    let update = |spec| Action::UpdateService(UpdateService { id, expected: None, spec });
+    for (action, needs) in [
+        (Action::CreateService(id, in_shop("web", "old")), 2),
+        (update(in_shop("web", "new")), 1),
+        (update(in_shop("db", "old")), 2),
+    ] {
+        assert_eq!(bench.state.needs(&action, Timestamp::default()).len(), needs, "{action:?}");
     }
 }

@@ -3,17 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::feature::Level;
+use super::network::{Attachment, NetworkError};
+use crate::feature::{Level, NETWORKS_AND_LOGS};
 use crate::labels::Labels;
 use crate::limits::{CONTAINER_ENTRIES_MAX, MEMORY_LIMIT_BYTES_MIN, NANO_CPUS_MIN};
 
 /// All of it. Where nothing is said the engine does what it does for every container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an option of Docker's, and none depends on another"
+)]
 pub struct ContainerOptions {
     /// On the container, and not on its service.
     pub labels: Labels,
     pub mounts: Vec<Mount>,
     pub network: Network,
+    /// In place of the runner's network.
+    pub networks: Vec<Attachment>,
     pub ports: Vec<Port>,
     pub limits: Limits,
     /// What its node must have to spare for it.
@@ -30,6 +37,29 @@ pub struct ContainerOptions {
     pub has_no_health_check: bool,
     /// Whom the kernel ends first when memory runs out: from -1000, for nobody, to 1000.
     pub oom_score_adj: i16,
+    pub log: LogDriver,
+    pub has_tty: bool,
+    /// Its standard input stays open, for `docker attach`.
+    pub is_stdin_open: bool,
+}
+
+/// Where the engine puts what a container writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogDriver {
+    /// Empty for the engine's own choice.
+    pub name: String,
+    pub options: BTreeMap<String, String>,
+}
+
+impl LogDriver {
+    /// Other drivers make the engine, which is root, connect to wherever their options say. The engine's own choice may be one.
+    fn stays_on_node(&self) -> bool {
+        let is_plain = |option: &String| {
+            ["max-size", "max-file", "compress", "tag", "labels", "env"].contains(&option.as_str())
+        };
+        ["json-file", "local", "journald", "none"].contains(&self.name.as_str())
+            || self.name.is_empty() && self.options.keys().all(is_plain)
+    }
 }
 
 /// Something of the node at a path of the container.
@@ -173,6 +203,8 @@ pub enum ContainerError {
     OomScore(i16),
     #[error("a host is named as NAME:ADDRESS, and {0:?} is not")]
     Host(String),
+    #[error(transparent)]
+    Network(#[from] NetworkError),
 }
 
 /// `0.5` for half a processor.
@@ -227,10 +259,18 @@ impl Mount {
 type Later = (fn(&ContainerOptions) -> bool, Level);
 
 impl ContainerOptions {
-    pub(crate) const LATER: &[Later] = &[(|options| options.oom_score_adj != 0, Level(8))];
+    pub(crate) const LATER: &[Later] = &[
+        (|options| options.oom_score_adj != 0, Level(8)),
+        (|options| !options.networks.is_empty() || options.has_streams(), NETWORKS_AND_LOGS),
+    ];
+
+    /// Whether anything is said of its input and output.
+    pub(super) fn has_streams(&self) -> bool {
+        self.log != LogDriver::default() || self.has_tty || self.is_stdin_open
+    }
 
     /// Its lists with their names, and how long they are.
-    fn counts(&self) -> [(&'static str, usize); 13] {
+    fn counts(&self) -> [(&'static str, usize); 15] {
         let Self { mounts, ports, privileges, dns, sysctls, ulimits, .. } = self;
         let said = |mount: &Mount| match &mount.source {
             Source::Volume(volume) => {
@@ -246,6 +286,8 @@ impl ContainerOptions {
                 mounts.iter().map(said).fold(0, usize::saturating_add),
             ),
             ("ports", ports.len()),
+            ("networks and aliases", self.network_names().count()),
+            ("log options", self.log.options.len()),
             ("capabilities to add", privileges.added.len()),
             ("capabilities to drop", privileges.dropped.len()),
             ("groups", privileges.groups.len()),
@@ -256,6 +298,10 @@ impl ContainerOptions {
             ("kernel settings", sysctls.len()),
             ("ulimits", ulimits.len()),
         ]
+    }
+
+    fn network_names(&self) -> impl Iterator<Item = &String> {
+        self.networks.iter().flat_map(|one| one.aliases.iter().chain([&one.network]))
     }
 
     /// Each text in it: their size is bounded together with those of the task.
@@ -270,7 +316,8 @@ impl ContainerOptions {
             &dns.search,
             &dns.options,
         ];
-        let lists = lists.into_iter().flatten();
+        let log = pairs(&self.log.options).chain([&self.log.name]);
+        let lists = lists.into_iter().flatten().chain(self.network_names()).chain(log);
         let mounts = mounts.iter().flat_map(Mount::texts);
         let ulimits = ulimits.iter().map(|ulimit| &ulimit.name);
         lists.chain(mounts).chain(ulimits).chain(pairs(sysctls)).chain(pairs(self.labels.as_map()))
@@ -297,6 +344,8 @@ impl ContainerOptions {
             Some("have more capabilities")
         } else if self.oom_score_adj < 0 {
             Some("outlive others when memory runs out")
+        } else if !self.log.stays_on_node() {
+            Some("have another log driver than json-file, local, journald or none")
         } else {
             None
         }
@@ -310,6 +359,7 @@ impl ContainerOptions {
         }
         self.refuse_mounts()?;
         self.refuse_ports()?;
+        self.refuse_networks()?;
         let Self { limits, reserved, dns, .. } = self;
         for nano_cpus in [limits.nano_cpus, reserved.nano_cpus] {
             if nano_cpus > 0 && nano_cpus < NANO_CPUS_MIN {
@@ -372,6 +422,17 @@ impl ContainerOptions {
             }
         }
         Ok(())
+    }
+
+    fn refuse_networks(&self) -> Result<(), NetworkError> {
+        if !self.networks.is_empty() && self.network != Network::Runner {
+            return Err(NetworkError::Beside);
+        }
+        let mut names = BTreeSet::new();
+        match self.networks.iter().find(|one| !names.insert(&one.network)) {
+            Some(twice) => Err(NetworkError::Twice(twice.network.clone())),
+            None => Ok(()),
+        }
     }
 
     fn refuse_ports(&self) -> Result<(), ContainerError> {
@@ -500,11 +561,19 @@ mod tests {
         };
         let with_options =
             Volume { options: [("device".into(), "/".into())].into(), ..Volume::default() };
+        let log = |name: &str, option: &str| ContainerOptions {
+            log: LogDriver { name: name.into(), options: [(option.into(), "x".into())].into() },
+            ..ContainerOptions::default()
+        };
         let empty = Volume { skips_copy: true, ..Volume::default() };
         let privileges = Privileges { added: vec!["SYS_ADMIN".into()], ..Privileges::default() };
         for (options, is_roots) in [
             (ContainerOptions::default(), false),
             (volume(empty), false),
+            (log("journald", "tag"), false),
+            (log("", "max-size"), false),
+            (log("", "syslog-address"), true),
+            (log("syslog", "tag"), true),
             (volume(with_options), true),
             (volume(Volume { name: "of-another".into(), ..Volume::default() }), true),
             (volume(Volume { driver: "nfs".into(), ..Volume::default() }), true),

@@ -12,6 +12,20 @@ pub struct Start {
     pub options: ContainerOptions,
 }
 
+impl Start {
+    /// Leaves out what a command cannot have and runs well without, and gives the warning for that.
+    pub fn drop_streams_of_command(&mut self) -> Option<&'static str> {
+        let options = &mut self.options;
+        if !self.image.is_empty() || !options.has_streams() {
+            return None;
+        }
+        (options.log, options.has_tty, options.is_stdin_open) = Default::default();
+        Some(
+            "a command has no log driver, terminal or input: these options are ignored. See its output with 'coffer service logs'",
+        )
+    }
+}
+
 impl TaskSpec {
     /// What is started. The command, or the arguments of the image, stand in the specification.
     pub fn start(&self) -> Start {

@@ -49,6 +49,13 @@ words!(SecretUpdate: Live "live", Restart "restart", Pinned "pinned");
 words!(Network: Runner "default", Host "host", None "none");
 words!(Protocol: Tcp "tcp", Udp "udp", Sctp "sctp");
 
+impl Network {
+    /// The one that every engine knows by this name.
+    pub fn predefined(name: &str) -> Option<Self> {
+        if name == "bridge" { Some(Self::Runner) } else { Self::parse_word(name) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

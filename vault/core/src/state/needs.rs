@@ -10,7 +10,7 @@ use crate::id::{ObjectId, ServiceId, TokenId};
 use crate::limits::TOKENS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
-use crate::service::{Grant, Service, ServiceSpec, TaskSpec};
+use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
 use crate::time::Timestamp;
 use crate::token::{NewToken, Purpose};
 use crate::versioned::Class;
@@ -40,7 +40,8 @@ impl State {
             Action::DestroyVersion(class, one) => Vec::from_iter(self.need_on_value(Verb::Remove, *class, one.id)),
             Action::CreateService(_, spec) => {
                 let own = Need::new(Verb::Write, Kind::Service, spec.name.as_str());
-                [own].into_iter().chain(on_grants(Verb::Use, &spec.task.grants)).collect()
+                let grants = on_grants(Verb::Use, &spec.task.grants);
+                [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
             }
             Action::UpdateService(update) => self.needs_to_change(update.id, |_| Some(&update.spec)),
             Action::RollbackService(id, _) => self.needs_to_change(*id, |known| known.previous.as_deref()),
@@ -136,6 +137,7 @@ impl State {
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
+            needs.extend(on_networks(known.spec.task.networks(), &next.task));
         }
         needs
     }
@@ -205,6 +207,14 @@ fn on_service(verb: Verb, service: &Service) -> Need {
 /// By the name that a grant says: one whose object has another name grants nothing.
 fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = Need> {
     grants.iter().map(move |grant| Need::new(verb, grant.class, grant.name.shared()))
+}
+
+/// Whoever joins a network can answer to any name in it, and is sent the passwords for that name. So networks count among the
+/// names of services. What a service has already, it may keep.
+fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = Need> {
+    let why = "join this network, or change aliases in it: that needs 'write' on services of the network's name";
+    let new = task.networks().iter().filter(|one| !known.contains(one));
+    new.map(move |one| Need::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
 }
 
 /// Whether nothing changes but how many tasks there are, and that they start anew.

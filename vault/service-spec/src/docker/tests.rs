@@ -2,8 +2,8 @@
 
 use vault_core::id::ObjectId;
 use vault_core::service::{
-    ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges, Protocol, Reserved,
-    Source, Ulimit, Volume,
+    Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
+    Protocol, Reserved, Source, Ulimit, Volume,
 };
 
 use super::*;
@@ -30,7 +30,8 @@ fn options() -> ContainerOptions {
             at("/b", Source::Volume(volume)),
             at("/c", Source::Tmpfs { bytes: 4096, mode: 0o700 }),
         ],
-        network: Network::Host,
+        network: Network::Runner,
+        networks: vec![Attachment::parse("shop_default".to_owned(), texts("db")).unwrap()],
         ports: vec![Port { protocol: Protocol::Udp, target: 53, published: 5353, is_mesh: false }],
         limits: Limits { nano_cpus: 1, memory_bytes: 2, pids: 3 },
         reserved: Reserved { nano_cpus: 4, memory_bytes: 5 },
@@ -47,6 +48,9 @@ fn options() -> ContainerOptions {
         init: Some(false),
         has_no_health_check: false,
         oom_score_adj: -7,
+        log: LogDriver { name: "journald".to_owned(), options: pairs() },
+        has_tty: true,
+        is_stdin_open: true,
     }
 }
 
@@ -164,14 +168,17 @@ fn what_is_not_done_is_refused_by_name() {
             json!({ "Image": "x", "Mounts": [{ "Target": "/x", "Subpath": "y" }] }),
             "Subpath is not supported by this swarm",
         ),
-        (json!({ "Image": "x", "TTY": true }), "TTY is not supported by this swarm"),
+        (
+            json!({ "Image": "x", "Privileges": { "NoNewPrivileges": true } }),
+            "Privileges is not supported by this swarm",
+        ),
         (
             json!({ "Image": "x", "Isolation": "hyperv" }),
             "isolation hyperv is not supported by this swarm",
         ),
         (
             json!({ "Command": ["x"], "ReadOnly": true }),
-            "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, ports, reservations, ulimits or capabilities",
+            "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, networks, ports, reservations, ulimits or capabilities",
         ),
     ] {
         let value = json!({ "Name": "x", "TaskTemplate": { "ContainerSpec": container } });
@@ -209,4 +216,14 @@ fn a_job_reads_with_swarms_defaults_and_as_it_is_shown() {
             assert_eq!(reread(&spec(&job), None), Ok(job), "{mode}");
         }
     }
+}
+
+#[test]
+fn a_command_is_taken_without_its_terminal_and_log_driver_and_that_is_said() {
+    let task =
+        json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
+    let read =
+        read(Given::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
+    assert_eq!(read.spec.task.start(), Start::default());
+    assert!(read.warnings[0].starts_with("a command has no log driver"), "{:?}", read.warnings);
 }

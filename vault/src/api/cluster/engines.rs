@@ -27,6 +27,7 @@ pub(in crate::api) fn task(
         node_id: node.to_string(),
         networks: options.map_or_else(Vec::new, container::networks),
         endpoint: options.and_then(container::endpoint),
+        log_driver: options.and_then(container::log_driver),
         coffer_spec: Vec::new(),
         coffer_versions: Vec::new(),
         coffer_seen: 0,

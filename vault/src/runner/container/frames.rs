@@ -16,6 +16,11 @@ pub(super) struct Frames {
 }
 
 impl Frames {
+    /// A terminal's output has no heads: it is one piece without an end.
+    pub(super) fn of_terminal() -> Self {
+        Self { left: usize::MAX, ..Self::default() }
+    }
+
     /// The next part of one stream, and whether that is standard error; none once all bytes are taken.
     pub(super) fn next<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
         while self.left == 0 {

@@ -208,7 +208,7 @@ async fn watch(
     plan: &Plan,
     container: String,
 ) -> Result<Option<TaskEnd>, HelperError> {
-    let output = tokio::spawn(output::copy(engine.clone(), container.clone()));
+    let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
     let mut ending = pin!(end_of(engine, &container));
     let (mut deadline, mut probe) = (None::<Instant>, None::<String>);
     let code = loop {

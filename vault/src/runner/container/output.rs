@@ -20,14 +20,14 @@ struct Pipes {
 }
 
 /// Hands it on to the end. After an end of the engine it goes on from there.
-pub(super) async fn copy(engine: Engine, container: String) {
+pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
     let Ok(mut pipes) = Pipes::own() else { return };
     let mut since = 0;
     loop {
         let path = format!("/containers/{container}/logs?follow=1&stdout=1&stderr=1&since={since}");
         match engine.local.open(Method::GET, &path, (JSON, String::new())).await {
             Ok(answer) => {
-                if pipes.take(answer).await {
+                if pipes.take(answer, has_tty).await {
                     return;
                 }
                 since = crate::os::clock::now().secs();
@@ -49,8 +49,8 @@ impl Pipes {
     }
 
     /// Whether that was all: nothing more comes, or nobody wants it.
-    async fn take(&mut self, mut answer: Incoming) -> bool {
-        let mut frames = Frames::default();
+    async fn take(&mut self, mut answer: Incoming, has_tty: bool) -> bool {
+        let mut frames = if has_tty { Frames::of_terminal() } else { Frames::default() };
         loop {
             match next(&mut answer).await {
                 Ok(Some(data)) if self.write(&mut frames, &data).await.is_err() => return true,

@@ -56,6 +56,10 @@ impl Plan {
         image(&self.repository, &self.tag)
     }
 
+    pub(super) fn has_tty(&self) -> bool {
+        serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body["Tty"] == true)
+    }
+
     /// `registry` belongs to it and is no part: a plan can be shown.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
         let Self { engine, name, repository, tag, body, way, links, test, uses_own_test } =

@@ -24,7 +24,10 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
     let ContainerOptions {
         labels,
         mounts,
-        // These three stand beside the container.
+        // A stock engine would make the bridge, but give the container no names in it.
+        networks: _,
+        // These four stand beside the container.
+        log: _,
         network: _,
         ports: _,
         reserved: _,
@@ -38,6 +41,8 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         // That is said with the health check.
         has_no_health_check: _,
         oom_score_adj,
+        has_tty,
+        is_stdin_open,
     } = options;
     let ulimit = |ulimit: &service::Ulimit| {
         let service::Ulimit { name, soft, hard } = ulimit.clone();
@@ -67,6 +72,8 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         capability_drop: privileges.dropped.clone(),
         ulimits: ulimits.iter().map(ulimit).collect(),
         oom_score_adj: (*oom_score_adj).into(),
+        tty: *has_tty,
+        open_stdin: *is_stdin_open,
         ..container
     }
 }
@@ -110,6 +117,11 @@ pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
         limits: of(options.limits.nano_cpus, options.limits.memory_bytes),
         reservations: of(options.reserved.nano_cpus, options.reserved.memory_bytes),
     }
+}
+
+pub(super) fn log_driver(options: &ContainerOptions) -> Option<Driver> {
+    let service::LogDriver { name, options } = options.log.clone();
+    Some(Driver { name, options }).filter(|driver| *driver != Driver::default())
 }
 
 /// One of the networks that every engine has, if the task wants none of its own.

@@ -4,10 +4,10 @@ use vault_core::command::{Turn, UpdateService};
 use vault_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
 use vault_core::name::{Target, VariableName};
 use vault_core::service::{
-    Cause, ContainerOptions, Delivery, DnsConfig, FailureAction, Follow, Health, Hostname, Image,
-    ImageRef, ImageUser, Limits, Mount, Network, Order, Port, Privileges, Progress, Protocol,
-    Purpose, Reserved, RestartCondition, RunAs, Service, Signal, Source, Stop, Ulimit, Update,
-    Volume, Workdir,
+    Attachment, Cause, ContainerOptions, Delivery, DnsConfig, FailureAction, Follow, Health,
+    Hostname, Image, ImageRef, ImageUser, Limits, LogDriver, Mount, Network, Order, Platform, Port,
+    Privileges, Progress, Protocol, Purpose, Reserved, RestartCondition, RunAs, Service, Signal,
+    Source, Stop, Ulimit, Update, Volume, Workdir,
 };
 use vault_core::task::ContainerStatus;
 
@@ -141,7 +141,7 @@ fn spec_with_options() -> ServiceSpec {
         is_read_only: true,
         init: Some(true),
         has_no_health_check: true,
-        oom_score_adj: 0,
+        ..ContainerOptions::default()
     };
     let spec = image_spec();
     let mut task = TaskSpec::clone(&spec.task);
@@ -150,6 +150,17 @@ fn spec_with_options() -> ServiceSpec {
     task.grants.push(Grant { purpose: Purpose::Registry, ..first });
     let placement = Placement { max_per_node: 2, ..spec.placement.clone() };
     ServiceSpec { task: Arc::new(task), placement, ..spec }
+}
+
+/// What came with feature level 13.
+fn networked_spec() -> ServiceSpec {
+    let mut spec = image_spec();
+    let options = &mut Arc::make_mut(&mut spec.task).image.as_mut().unwrap().options;
+    options.networks = vec![Attachment::parse("shop_default".into(), vec!["db".into()]).unwrap()];
+    options.log = LogDriver { name: "local".into(), options: [("a".into(), "b".into())].into() };
+    (options.has_tty, options.is_stdin_open) = (true, true);
+    spec.placement.platforms = vec![Platform { os: "linux".into(), architecture: "arm64".into() }];
+    spec
 }
 
 pub(super) fn actions() -> Vec<(&'static str, Action)> {
@@ -175,6 +186,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("create-service-setup", Action::CreateService(service, Box::new(spec_with_options()))),
         ("create-service-limits", Action::CreateService(service, Box::new(limited_spec()))),
         ("create-service-job", Action::CreateService(service, Box::new(job))),
+        ("create-service-networks", Action::CreateService(service, Box::new(networked_spec()))),
         ("report-container", Action::ReportTasks(node, vec![report])),
         ("change-tasks-beside", Action::ChangeTasks(turns)),
         ("update-service", Action::UpdateService(update)),

@@ -1,0 +1,102 @@
+//! The networks of a stack. A service that names none is in `default`, and is found in each by its key.
+
+use std::collections::BTreeMap;
+
+use vault_core::service::Attachment;
+use vault_core::service::Network;
+
+use super::given::ComposeError;
+use super::given::Place;
+
+const DEFAULT: &str = "default";
+
+/// The names of a file's networks, by their keys.
+pub(super) struct Networks(BTreeMap<String, String>);
+
+impl Networks {
+    pub(super) fn read(
+        members: Vec<(&str, Place<'_>)>,
+        stack: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Self, ComposeError> {
+        let mut names = BTreeMap::from([(DEFAULT.to_owned(), format!("{stack}_{DEFAULT}"))]);
+        for (key, place) in members {
+            names.insert(key.to_owned(), name_of(key, &place, stack)?);
+            warn_of_others(&place, &["name", "external", "driver", "attachable"], warnings)?;
+        }
+        Ok(Self(names))
+    }
+
+    /// Where the containers of the service with this key are.
+    pub(super) fn of_service(
+        &self,
+        key: &str,
+        service: &Place<'_>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(Network, Vec<Attachment>), ComposeError> {
+        if let Some(mode) = service.member("network_mode") {
+            let network = Network::predefined(&mode.text()?);
+            return Ok((network.ok_or_else(|| mode.no("host, none or bridge"))?, Vec::new()));
+        }
+        let mut joined = Vec::new();
+        match service.member("networks") {
+            Some(networks) if networks.is_mapping() => {
+                for (name, place) in networks.members()? {
+                    warn_of_others(&place, &["aliases"], warnings)?;
+                    let aliases = place.member("aliases").map(|list| list.texts()).transpose()?;
+                    joined.push((name.to_owned(), aliases.unwrap_or_default()));
+                }
+            }
+            Some(networks) => {
+                joined.extend(networks.texts()?.into_iter().map(|one| (one, Vec::new())));
+            }
+            None => {}
+        }
+        if joined.is_empty() {
+            joined.push((DEFAULT.to_owned(), Vec::new()));
+        }
+        // Their order means nothing, and another one would replace all tasks.
+        joined.sort();
+        let (mut network, mut attachments) = (Network::default(), Vec::new());
+        for (known, mut aliases) in joined {
+            let name = self.0.get(&known).ok_or_else(|| {
+                service.refused(format_args!("network {known} is not among the file's networks"))
+            })?;
+            if let Some(predefined) = Network::predefined(name) {
+                network = predefined;
+                continue;
+            }
+            aliases.push(key.to_owned());
+            let attachment = Attachment::parse(name.clone(), aliases);
+            attachments.push(attachment.map_err(|error| service.refused(error))?);
+        }
+        Ok((network, attachments))
+    }
+}
+
+fn name_of(key: &str, place: &Place<'_>, stack: &str) -> Result<String, ComposeError> {
+    let name_in = |place: &Place<'_>| place.member("name").map(|name| name.text()).transpose();
+    let name = name_in(place)?;
+    if let Some(external) = place.member("external") {
+        let older = name_in(&external)?;
+        if older.is_some() || external.truth()? {
+            return Ok(older.or(name).unwrap_or_else(|| key.to_owned()));
+        }
+    }
+    Ok(name.unwrap_or_else(|| format!("{stack}_{key}")))
+}
+
+fn warn_of_others(
+    place: &Place<'_>,
+    known: &[&str],
+    warnings: &mut Vec<String>,
+) -> Result<(), ComposeError> {
+    let members = if place.is_mapping() { place.members()? } else { Vec::new() };
+    for (_, member) in members.iter().filter(|(name, _)| !known.contains(name)) {
+        let path = member.path();
+        warnings.push(format!(
+            "{path} is ignored: a network is a plain bridge on each node, with a way out"
+        ));
+    }
+    Ok(())
+}

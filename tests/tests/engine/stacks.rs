@@ -1,0 +1,117 @@
+//! What people's stacks and scripts count on, by Docker's own client: names in networks, jobs, containers of tasks, logs.
+
+use std::fs;
+
+use tests::engine::Engine;
+use tests::{Node, Run, wait_until};
+
+const STACK: &str = r#"
+version: "3.8"
+services:
+  db:
+    image: box:1
+    command: sh -c 'echo from-db >/index.html; exec httpd -f -p 80 -h /'
+    stop_grace_period: 0s
+    ports: [{ target: 80, mode: host }]
+    networks: [default, proxy]
+    logging: { driver: local, options: { max-size: 1m } }
+  web:
+    image: box:1
+    command: sh -c 'test -t 0 && echo terminal; until busybox wget -qO- http://db; do sleep 0.1; done; sleep 1000'
+    stop_grace_period: 0s
+    tty: true
+    stdin_open: true
+networks:
+  proxy: { external: true }
+"#;
+
+struct Machine {
+    engine: Engine,
+    node: Node,
+}
+
+impl Machine {
+    /// Docker's client, with Coffer's socket. A wave is a blank within a word.
+    fn docker(&self, line: &str) -> Run {
+        let mut docker = self.engine.client();
+        docker.env("DOCKER_HOST", format!("unix://{}", self.node.socket().display()));
+        docker.env("DOCKER_CONFIG", self.node.scratch().path("client"));
+        Run::of(docker.args(line.split(' ').map(|word| word.replace('~', " "))), b"")
+    }
+
+    fn bridges(&self) -> String {
+        self.engine.call("GET", "/networks", "").expect("it answers").body
+    }
+
+    fn run_job(&self, flags: &str) {
+        let fetch = "until~busybox~wget~-qO-~http://shop_db;~do~sleep~0.1;~done";
+        let create = "service create --no-resolve-image --name migrate --network proxy";
+        assert!(
+            self.docker(&format!("{create} {flags} box:1 sh -c {fetch}"))
+                .said()
+                .contains("job complete")
+        );
+    }
+}
+
+#[test]
+fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
+    let Some(engine) = Engine::with_networks() else { return };
+    let Some(_) = engine.image() else { return };
+    let Some(node) = Node::for_test() else { return };
+    let on = Machine { node: node.with_environment(engine.environment()), engine };
+    let daemon = on.node.start_cluster();
+    let file = on.node.scratch().path("stack.yml");
+    fs::write(&file, STACK).unwrap();
+    let deploy = format!("stack deploy --resolve-image never -c {} shop", file.display());
+    assert!(on.docker(&deploy).stderr.contains("declared as external, but could not be found"));
+    let internal = on.docker("network create -d overlay --internal proxy");
+    assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
+    assert_eq!(on.docker("network create -d overlay --attachable proxy").word(), "proxy");
+    wait_until("the cluster knows networks", || on.docker(&deploy).code == Some(0));
+    wait_until("web has reached db, from a terminal", || {
+        on.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
+            && on.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
+    });
+    let ports = || on.docker("service ps --format {{.Ports}} shop_db").said();
+    wait_until("its port is known", || ports().contains("->80/tcp"));
+    let task = on.docker("service ps -q shop_db").word();
+    let container =
+        on.docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}")).word();
+    assert_eq!(on.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
+    let own =
+        on.node.coffer(&["service", "ps", "--format", "{{.ContainerID}} {{.Ports}}", "shop_db"]);
+    assert_eq!(own.said(), format!("{container} {}", ports()));
+    let driver = on.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
+    assert_eq!(driver.word(), "local");
+    for (flags, listed) in [
+        ("--mode replicated-job --replicas 2 --max-concurrent 1", "0/1 (2/2 completed)\n"),
+        ("--mode global-job", "0/0 (1/1 completed)\n"),
+    ] {
+        on.run_job(flags);
+        assert!(on.docker("service update --force migrate").said().contains("job complete"));
+        assert_eq!(on.docker("service ls -f name=migrate --format {{.Replicas}}").said(), listed);
+        on.docker("service rm migrate").said();
+    }
+    assert!(on.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
+    assert!(on.docker("stack rm shop").said().contains("Removing network shop_default"));
+    on.docker("network rm proxy").said();
+    wait_until("the bridges are gone", || !on.bridges().contains("coffer.network"));
+    // Nobody said that tasks may reach the containers of this one.
+    on.docker("network create private").said();
+    on.node
+        .coffer(&[
+            "service",
+            "create",
+            "-d",
+            "--name",
+            "spy",
+            "--network",
+            "private",
+            "box:1",
+            "true",
+        ])
+        .said();
+    wait_until("it is refused", || super::states(&on.node, "spy").contains("Coffer did not make"));
+    daemon.end();
+}
