@@ -175,10 +175,12 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
         services:
           a: { command: sleep 2000, configs: [site], secrets: [pw] }
           b: { command: sleep 1000, secrets: [pw] }
+          migrate: { command: 'true', deploy: { mode: replicated-job } }
           z: { command: sleep 1000 }
         secrets: { pw: { content: x } }
         configs: { site: { content: two, labels: { team: x } } }";
     let refused = deploy(second);
+    // The job has not begun.
     let expected = [
         "the new service shop_b",
         "the update of service shop_a",
@@ -187,6 +189,7 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
         "the new secret shop_pw",
     ];
     let expected = expected.map(|what| format!("Taken back: {what}\n")).concat();
+    assert!(!refused.stdout.contains("shop_migrate"), "{refused:?}");
     assert!(refused.code == Some(1) && refused.stderr.ends_with(&expected), "{refused:?}");
     assert_eq!(shown(), before);
     coffer("service rm shop_Z");

@@ -124,12 +124,14 @@ async fn look_up_registry(
 async fn change(
     client: &Client,
     [secrets, configs]: [Vec<Wanted>; 2],
-    services: Vec<(StackService, Option<Service>)>,
+    mut services: Vec<(StackService, Option<Service>)>,
     done: &mut Vec<Done>,
 ) -> Result<Vec<String>, Failure> {
     Box::pin(settle(client, Class::Secret, secrets, done)).await?;
     Box::pin(settle(client, Class::Config, configs, done)).await?;
     let mut ids = Vec::new();
+    // What a job does cannot be taken back, so it starts only once all other services were taken.
+    services.sort_by_key(|(service, _)| service.spec.is_job());
     for (service, known) in services {
         ids.push(Box::pin(put(client, service, known, done)).await?);
     }
@@ -356,7 +358,9 @@ async fn put(
     task.forced = known.spec.task.forced;
     client.update_service(&known, &spec).await?;
     let id = known.id.clone();
-    done.extend((known.spec != spec).then(|| Done::UpdatedService(Box::new(known))));
+    done.extend(
+        (known.spec != spec || spec.is_job()).then(|| Done::UpdatedService(Box::new(known))),
+    );
     Ok(id)
 }
 

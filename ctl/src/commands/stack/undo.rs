@@ -48,6 +48,8 @@ pub(super) struct Rotated {
 enum UndoError {
     #[error("it was changed again meanwhile")]
     ChangedAgain,
+    #[error("it is a job, and a rollback would run its former version again")]
+    Job,
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -86,7 +88,7 @@ fn is_silence(error: &UndoError) -> bool {
     match error {
         UndoError::Call(CallError::Refused { refusal, .. }) => *refusal == Refusal::Unavailable,
         UndoError::Call(_) => true,
-        UndoError::ChangedAgain => false,
+        UndoError::ChangedAgain | UndoError::Job => false,
     }
 }
 
@@ -122,6 +124,7 @@ impl Done {
             }
             Self::Rotated(class, all) => rotate_back(client, *class, all).await,
             Self::CreatedService { id, .. } => Ok(client.remove_service(id).await?),
+            Self::UpdatedService(before) if before.spec.is_job() => Err(UndoError::Job),
             Self::UpdatedService(before) => roll_back(client, before).await,
         }
     }
