@@ -26,7 +26,7 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Show who read a secret or config: people, programs, and the tasks of all nodes
+    /// Show who read a secret or config: people, programs, and the tasks of all nodes; and who gave it to a service
     #[command(after_help = "Example:\n  coffer audit reads db-password --since 7d")]
     Reads {
         /// Its name or ID; it may have been removed since

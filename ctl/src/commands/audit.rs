@@ -34,6 +34,8 @@ enum AuditError {
     Ended,
     #[error("cannot read a cursor from {}: remove it to begin anew", .0.display())]
     Cursor(PathBuf),
+    #[error("--until is before --since: no record can be in between")]
+    Reversed,
 }
 
 pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
@@ -70,14 +72,18 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
 /// `logs` and `node` hold unless others were typed.
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let (logs, now) = (if args.changes { &["changes"] } else { logs }, clock::now_ns());
+    let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.seen_from(now)));
+    if since.zip(until).is_some_and(|(since, until)| until < since) {
+        return Err(AuditError::Reversed);
+    }
     Ok(AuditQuery {
         logs: if args.log.is_empty() {
             logs.iter().map(|log| (*log).to_owned()).collect()
         } else {
             args.log.clone()
         },
-        since: args.since.map(|since| since.seen_from(now)),
-        until: args.until.map(|until| until.seen_from(now)),
+        since,
+        until,
         who: args.who.clone(),
         objects: args.object.clone(),
         calls: args.call.clone(),

@@ -314,6 +314,10 @@ fn formats_and_filters_that_cannot_be_used_are_refused() {
         (&["secret", "ls", "--format", "{{if .ID}}x{{end}}"], not_understood),
         (&["config", "versions", "--format", "{{if .ID}}x{{end}}", "a"], not_understood),
         (&["events", "--format", "{{if .ID}}x{{end}}"], not_understood),
+        (
+            &["audit", "--since", "1h", "--until", "2h"],
+            "--until is before --since: no record can be in between",
+        ),
         (&["audit", "tail", "--format", "{{"], "template parsing error: unclosed action after ''"),
         (&["events", "--filter", "bogus=1"], "invalid filter 'bogus'; use type= or event="),
         (
