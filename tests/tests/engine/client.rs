@@ -308,6 +308,31 @@ except docker.errors.APIError as error:
 kinds = [event["Type"] + " " + event["Action"] for event in
     client.events(decode=True, since=1, until=int(time.time()) + 1)]
 assert {"secret create", "service create", "container start"} <= set(kinds), kinds
+# Nothing is taken and then dropped without a word.
+def post(path, body, **params):
+    answer = client.api._post_json(client.api._url(path), body, params=params)
+    return answer.status_code, answer.text
+def odd(container={}, **rest):
+    spec = {"TaskTemplate": {"ContainerSpec": {"Image": "box:1", **container}}, **rest}
+    return post("/services/create", {"Mode": {"Replicated": {"Replicas": 0}}, **spec})
+for (status, text), expected, words in [
+    (odd(EndpointSpec={"Mode": "bogus"}), 400, "invalid resolution mode"),
+    (odd(EndpointSpec={"Mode": "dnsrr"}), 201, "dnsrr is shown as vip"),
+    (odd(EndpointSpec={"Ports": [{"TargetPort": 1, "PublishMode": "bogus"}]}), 400, "PublishMode"),
+    (odd(EndpointSpec={"Ports": [{"TargetPort": 1, "PublishedPort": 81, "Name": "n"}]}), 201, "Name is not kept"),
+    (odd(UpdateConfig={"MaxFailureRatio": -1}), 400, "less than 0"),
+    (odd({"Healthcheck": {"Retries": 9}}), 201, "Healthcheck has no Test"),
+    (odd({"Mounts": [{"Target": "/t", "TmpfsOptions": {"Mode": 1}}]}), 501, "TmpfsOptions"),
+    (odd({"Hosts": ["10.0.0.1 a b"]}, Name="hosts"), 201, ""),
+    (post("/services/web/update", {}, version=1, rollback="bogus"), 400, "rollback option"),
+    (post("/services/web/update", {}, version=1, registryAuthFrom="previous-spec"), 501, "registryAuthFrom"),
+]:
+    assert status == expected and words in text, (status, text, words)
+hosts = client.services.get("hosts").attrs["Spec"]["TaskTemplate"]["ContainerSpec"]["Hosts"]
+assert hosts == ["10.0.0.1 a", "10.0.0.1 b"], hosts
+for path, name in [("/services", "mode"), ("/tasks", "desired-state")]:
+    answer = client.api._get(client.api._url(path), params={"filters": '{"%s":["bogus"]}' % name})
+    assert f"Invalid {name} filter" in answer.text, answer.text
 service.reload()
 service.scale(2)
 assert client.services.get("web").attrs["Spec"]["Mode"]["Replicated"]["Replicas"] == 2

@@ -49,6 +49,7 @@ pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, 
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
+    query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let is_wanted = |service: &&Service| {
         let spec = &service.spec;
         wanted.admits("id", |id| service.id.starts_with(id))
@@ -115,9 +116,17 @@ pub(crate) async fn update(
     (body, words): (&Value, Option<Vec<u8>>),
 ) -> Answer {
     let expected = query.version("service")?;
+    let rolls_back = match query.text("rollback") {
+        "" | "none" => false,
+        "previous" => true,
+        other => return Err(Refused::bad(format!("unrecognized rollback option {other}"))),
+    };
+    if !rolls_back && !["", "spec"].contains(&query.text("registryAuthFrom")) {
+        return Err(Refused::unsupported("another registryAuthFrom than spec"));
+    }
     let Service { id: reference, version_index, spec: before, .. } =
         find(backend, reference).await?;
-    if query.text("rollback") == "previous" {
+    if rolls_back {
         let request = v1::RollbackServiceRequest { reference, expected };
         ask(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));

@@ -17,6 +17,24 @@ use crate::{nodes, reach, services, time};
 const FILTERS: &[&str] =
     &["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
 
+/// Swarm's words for the states of a task.
+const STATES: &[&str] = &[
+    "new",
+    "pending",
+    "assigned",
+    "accepted",
+    "preparing",
+    "ready",
+    "starting",
+    "running",
+    "complete",
+    "shutdown",
+    "failed",
+    "rejected",
+    "remove",
+    "orphaned",
+];
+
 /// All tasks, those that no node takes too, and what there is to show of their services.
 async fn all(backend: &Backend) -> Result<(Vec<v1::Task>, Shown), Refused> {
     let request = v1::ListTasksRequest::default();
@@ -165,6 +183,7 @@ impl Shown {
 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
+    query.require_one_of("desired-state", STATES)?;
     let (tasks, shown) = all(backend).await?;
     let own = nodes::all(backend).await?.self_id;
     let is_wanted = |task: &&v1::Task| {

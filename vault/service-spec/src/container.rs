@@ -258,7 +258,7 @@ pub(super) fn read(
             groups: container.texts("Groups")?,
         },
         dns: DnsConfig {
-            hosts: container.texts("Hosts")?.iter().map(|host| host_from(host)).collect(),
+            hosts: container.texts("Hosts")?.iter().flat_map(|line| hosts_from(line)).collect(),
             servers: dns.texts("Nameservers")?,
             search: dns.texts("Search")?,
             options: dns.texts("Options")?,
@@ -267,7 +267,7 @@ pub(super) fn read(
         ulimits: container.objects("Ulimits")?.into_iter().map(ulimit).collect::<Result<_, _>>()?,
         is_read_only: container.flag("ReadOnly")?,
         init: container.has("Init").then(|| container.flag("Init")).transpose()?,
-        has_no_health_check: container.object("Healthcheck")?.texts("Test")? == ["NONE"],
+        has_no_health_check: has_no_health_check(container.object("Healthcheck")?, warnings)?,
         oom_score_adj: i16::try_from(container.signed("OomScoreAdj")?)
             .map_err(|_| bad("invalid OomScoreAdj"))?,
         log: LogDriver { name: log.text("Name")?, options: log.labels("Options")? },
@@ -280,11 +280,22 @@ fn labels(given: Given<'_>, name: &str) -> Result<Labels, GivenError> {
     Labels::parse(given.labels(name)?).map_err(bad)
 }
 
-/// As in a hosts file: the address first.
-fn host_from(line: &str) -> String {
+/// As in a hosts file: the address, then its names. A line without a name is kept, to be refused with the rest.
+fn hosts_from(line: &str) -> Vec<String> {
     let mut words = line.split_whitespace();
-    let (address, name) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-    format!("{name}:{address}")
+    let (address, first) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    [first].into_iter().chain(words).map(|name| format!("{name}:{address}")).collect()
+}
+
+/// Whether the image's own check is turned off. Its times cannot be changed alone.
+fn has_no_health_check(check: Given<'_>, warnings: &mut Vec<String>) -> Result<bool, GivenError> {
+    check.only(&["Test", "Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"])?;
+    let test = check.texts("Test")?;
+    if test.is_empty() && check.only(&[]).is_err() {
+        let text = "Healthcheck has no Test: the image's check keeps its own times; repeat its test to change them";
+        warnings.push(text.to_owned());
+    }
+    Ok(test == ["NONE"])
 }
 
 fn host_to(host: &str) -> String {
@@ -314,6 +325,14 @@ fn read_networks(
 
 fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Port>, GivenError> {
     endpoint.only(&["Mode", "Ports"])?;
+    match endpoint.text("Mode")?.to_lowercase().as_str() {
+        "" | "vip" => {}
+        "dnsrr" => warnings.push(
+            "endpoint mode dnsrr is shown as vip: in both, a name stands for the containers on the same node"
+                .to_owned(),
+        ),
+        other => return Err(bad(format!("invalid resolution mode: {other:?}"))),
+    }
     let port = |port: Given<'_>| {
         port.only(&["Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode"])?;
         let number = |name: &str| {
@@ -321,7 +340,14 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
             u16::try_from(number).map_err(|_| GivenError::Bad(format!("invalid {name}")))
         };
         let (target, published) = (number("TargetPort")?, number("PublishedPort")?);
-        let is_mesh = port.text("PublishMode")? != "host";
+        let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
+            "" | "ingress" => true,
+            "host" => false,
+            other => return Err(bad(format!("invalid PublishMode: {other:?}"))),
+        };
+        if !port.text("Name")?.is_empty() {
+            warnings.push(format!("port {published}: its Name is not kept"));
+        }
         if is_mesh {
             warnings.push(format!(
                 "port {published}: it is published on the nodes that run a task, for this swarm has no routing mesh"
@@ -337,25 +363,19 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
 }
 
 fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
-    given.only(&[
-        "Type",
-        "Source",
-        "Target",
-        "ReadOnly",
-        // It means something on other systems alone.
-        "Consistency",
-        "BindOptions",
-        "VolumeOptions",
-        "TmpfsOptions",
-    ])?;
+    // Consistency means something on other systems alone.
+    let only =
+        |own: &[&str]| given.only(&[&["Type", "Target", "ReadOnly", "Consistency"], own].concat());
     let source = given.text("Source")?;
     let source = match given.text("Type")?.as_str() {
         "bind" => {
+            only(&["Source", "BindOptions"])?;
             let options = given.object("BindOptions")?;
             options.only(&["Propagation"])?;
             Source::Bind { path: source, propagation: options.text("Propagation")? }
         }
         "volume" | "" => {
+            only(&["Source", "VolumeOptions"])?;
             let options = given.object("VolumeOptions")?;
             options.only(&["NoCopy", "Labels", "DriverConfig"])?;
             let driver = options.object("DriverConfig")?;
@@ -369,6 +389,7 @@ fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
             })
         }
         "tmpfs" => {
+            only(&["TmpfsOptions"])?;
             let options = given.object("TmpfsOptions")?;
             options.only(&["SizeBytes", "Mode"])?;
             let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));

@@ -193,12 +193,14 @@ fn health(check: &Health) -> Value {
         [shell, flag, line] if [shell, flag] == SHELL => json!(["CMD-SHELL", line]),
         _ => ["CMD"].into_iter().chain(words).collect(),
     };
+    // Clients that are older than this field compare what they sent with what they get.
+    let unsaid = Health::of(Vec::new()).start_interval_ns;
     filled(vec![
         ("Test", test),
         ("Interval", check.interval_ns.into()),
         ("Timeout", check.timeout_ns.into()),
         ("StartPeriod", unless_0(check.start_period_ns)),
-        ("StartInterval", check.start_interval_ns.into()),
+        ("StartInterval", Some(check.start_interval_ns).filter(|ns| *ns != unsaid).into()),
         ("Retries", check.retries.into()),
     ])
 }
@@ -518,6 +520,7 @@ fn read_rules(given: Given<'_>, name: &'static str) -> Result<UpdateRules, Given
     let ratio = given.fraction("MaxFailureRatio")?;
     let known =
         (0..=PERMILLE).find(|share| f64::from(*share) / f64::from(PERMILLE) + 0.000_5 > ratio);
+    let known = known.filter(|_| ratio >= 0.0);
     Ok(UpdateRules {
         parallelism: given.number("Parallelism")?.unwrap_or(default.parallelism),
         delay_ns: given.number("Delay")?.unwrap_or(0),
