@@ -8,8 +8,12 @@ mod images;
 mod import;
 #[path = "engine/mixed.rs"]
 mod mixed;
+#[path = "engine/real_stacks.rs"]
+mod real_stacks;
 #[path = "engine/stacks.rs"]
 mod stacks;
+#[path = "engine/suites.rs"]
+mod suites;
 #[path = "engine/swarm.rs"]
 mod swarm;
 #[path = "engine/troubled.rs"]
