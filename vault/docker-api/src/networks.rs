@@ -20,6 +20,7 @@ use crate::refused::Refused;
 use crate::{Backend, body, services};
 
 const NO_OVERLAY: &str = "this swarm has no overlay networks: on each node this one is a bridge, and its tasks reach only those on the same node";
+const NO_ENGINE: &str = "this needs a Docker Engine, and none is open to you here. For a network of services, use 'docker network create -d overlay'";
 /// On each part of a stack: the stack's name.
 const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
@@ -58,8 +59,7 @@ pub(crate) async fn answer(
             {
                 return create(backend, given, is_of_stack).await;
             }
-            pass(backend, "a network of one engine", Request::from_parts(head, Full::new(bytes)))
-                .await
+            pass(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
         // It goes with its stack.
         ("DELETE", [id]) if id.starts_with(OF_STACK) => done(StatusCode::NO_CONTENT),
@@ -74,14 +74,15 @@ pub(crate) async fn answer(
             match all_beside_engine(backend).await?.remove(name) {
                 Some(network) if method == "GET" => ok(&shown(name, name, &network)),
                 Some(network) => remove(backend, name, network).await,
-                None => pass(backend, &format!("network {id}"), request).await,
+                None => pass(backend, &format!("network {id} not found"), request).await,
             }
         }
-        _ => pass(backend, "a network of one engine", request).await,
+        _ => pass(backend, NO_ENGINE, request).await,
     }
 }
 
-async fn pass<B>(backend: &Backend, what: &str, request: Request<B>) -> Answer
+/// `without` is the answer where there is no engine.
+async fn pass<B>(backend: &Backend, without: &str, request: Request<B>) -> Answer
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>
         + Send
@@ -89,12 +90,7 @@ where
 {
     match &backend.engine {
         Some(engine) => engine.pass(request).await,
-        None => Err(Refused::new(
-            StatusCode::NOT_FOUND,
-            format!(
-                "{what} not found: no Docker Engine is open to you here. For services, use 'docker network create -d overlay'"
-            ),
-        )),
+        None => Err(Refused::new(StatusCode::NOT_FOUND, without)),
     }
 }
 
