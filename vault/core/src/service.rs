@@ -18,6 +18,7 @@ mod change;
 mod container;
 mod health;
 mod image;
+mod log_driver;
 mod mode;
 mod network;
 mod placement;
@@ -33,11 +34,12 @@ mod word;
 
 pub use change::{ChangeError, needs_root, refuse_stale_pins};
 pub use container::{
-    ContainerError, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port,
-    Privileges, Protocol, Reserved, Source, Ulimit, Volume,
+    ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
+    Protocol, Reserved, Source, Ulimit, Volume,
 };
 pub use health::{Checks, Health, Verdict};
 pub use image::{Image, ImageError, ImageRef, ImageUser};
+pub use log_driver::LogDriver;
 pub use mode::Mode;
 pub use network::{ACROSS_NODES, Attachment, NETWORK_LABEL, NetworkError};
 pub use placement::{Attribute, Constraint, Placement, PlacementError, Platform, Preference};

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::log_driver::LogDriver;
 use super::network::{Attachment, NetworkError};
 use crate::feature::{Level, NETWORKS_AND_LOGS};
 use crate::labels::Labels;
@@ -41,25 +42,6 @@ pub struct ContainerOptions {
     pub has_tty: bool,
     /// Its standard input stays open, for `docker attach`.
     pub is_stdin_open: bool,
-}
-
-/// Where the engine puts what a container writes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogDriver {
-    /// Empty for the engine's own choice.
-    pub name: String,
-    pub options: BTreeMap<String, String>,
-}
-
-impl LogDriver {
-    /// Other drivers make the engine, which is root, connect to wherever their options say. The engine's own choice may be one.
-    fn stays_on_node(&self) -> bool {
-        let is_plain = |option: &String| {
-            ["max-size", "max-file", "compress", "tag", "labels", "env"].contains(&option.as_str())
-        };
-        ["json-file", "local", "journald", "none"].contains(&self.name.as_str())
-            || self.name.is_empty() && self.options.keys().all(is_plain)
-    }
 }
 
 /// Something of the node at a path of the container.
@@ -344,10 +326,8 @@ impl ContainerOptions {
             Some("have more capabilities")
         } else if self.oom_score_adj < 0 {
             Some("outlive others when memory runs out")
-        } else if !self.log.stays_on_node() {
-            Some("have another log driver than json-file, local, journald or none")
         } else {
-            None
+            self.log.of_root()
         }
     }
 
@@ -570,9 +550,7 @@ mod tests {
         for (options, is_roots) in [
             (ContainerOptions::default(), false),
             (volume(empty), false),
-            (log("journald", "tag"), false),
             (log("", "max-size"), false),
-            (log("", "syslog-address"), true),
             (log("syslog", "tag"), true),
             (volume(with_options), true),
             (volume(Volume { name: "of-another".into(), ..Volume::default() }), true),
