@@ -91,13 +91,19 @@ fn a_container_ends_as_it_ends_and_none_is_left() {
     create("entry", &["--entrypoint", "echo 'from here'"], &[image, "to", "there"]);
     create("nothing", &[], &[image, "/no/such/program"]);
     create("missing", &[], &["localhost/no/such/image"]);
+    node.coffer_reading(&["config", "create", "conf", "-"], b"x").said();
+    create("over", &["--config", "source=conf,target=/bin"], &[image, "true"]);
     wait_until("it failed", || states(&node, "code").contains("Failed"));
     assert!(states(&node, "code").contains("task: non-zero exit (3)"), "{}", states(&node, "code"));
     let (out, err) = node.logs_with("code", "err");
     assert!(out.contains("out") && err.contains("err"), "{out}{err}");
     node.logs_with("entry", "from here to there");
     wait_until("it is complete", || states(&node, "entry").contains("Complete"));
-    for (name, why) in [("nothing", "/no/such/program"), ("missing", "no/such/image")] {
+    for (name, why) in [
+        ("nothing", "/no/such/program"),
+        ("missing", "no/such/image"),
+        ("over", "cannot overwrite directory"),
+    ] {
         wait_until("it is refused", || states(&node, name).contains("Rejected"));
         assert!(states(&node, name).contains(why), "{}", states(&node, name));
     }

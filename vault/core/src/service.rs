@@ -96,7 +96,7 @@ pub enum SpecError {
     )]
     LinkIntoReadOnly { class: Class, name: SecretName },
     #[error(
-        "{path} is inside a mount, and a link to {class} {name} would take the place of what is there: give it a target in /run/{class}s"
+        "{path} is inside or above a mount, and a link to {class} {name} would take the place of what is there: give it a target in /run/{class}s"
     )]
     LinkIntoMount { class: Class, name: SecretName, path: String },
     #[error(
@@ -394,7 +394,7 @@ impl TaskSpec {
             if options.is_read_only {
                 return Err(SpecError::LinkIntoReadOnly { class, name });
             }
-            if options.is_mounted_over(&path) {
+            if options.is_mounted_over(&path) || options.is_mounted_below(&path) {
                 return Err(SpecError::LinkIntoMount { class, name, path });
             }
         }

@@ -375,6 +375,11 @@ impl ContainerOptions {
         self.mounts.iter().any(|mount| is_in(&real(path), &real(&mount.target)))
     }
 
+    /// Whether a mount is below a path: an engine that replaces the path empties the mount.
+    pub(super) fn is_mounted_below(&self, path: &str) -> bool {
+        self.mounts.iter().any(|mount| is_in(&real(&mount.target), &real(path)))
+    }
+
     fn refuse_mounts(&self) -> Result<(), ContainerError> {
         let mut targets = BTreeSet::new();
         for mount in &self.mounts {

@@ -86,8 +86,8 @@ mod tests {
     use crate::command::Action;
     use crate::feature::{SUBDIRECTORIES, since};
     use crate::id::{ObjectId, ServiceId};
-    use crate::service::ServiceSpec;
     use crate::service::tests::{grant, image, spec, with};
+    use crate::service::{Mount, ServiceSpec, Source};
 
     /// Targets of secrets; those of configs begin with `config:`.
     fn targeting(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
@@ -117,6 +117,18 @@ mod tests {
             let is_so = said.starts_with(expected) && said.is_empty() == expected.is_empty();
             assert!(is_so, "{targets:?}: {said}");
         }
+    }
+
+    #[test]
+    fn a_link_above_a_mount_is_refused() {
+        let spec = with(targeting(image(), &["config:/app"]), |task| {
+            let source = Source::Bind { path: "/data".into(), propagation: String::new() };
+            let mount = Mount { target: "/app/data".into(), is_read_only: false, source };
+            task.image.as_mut().unwrap().options.mounts = vec![mount];
+        });
+        assert!(
+            spec.checked().unwrap_err().to_string().starts_with("/app is inside or above a mount")
+        );
     }
 
     #[test]

@@ -31,7 +31,8 @@ impl Engine {
 
     /// Unpacks an archive into a container. Its bytes are text, as names and headers are.
     pub(super) async fn unpack(&self, container: &str, archive: String) -> Result<(), LocalError> {
-        let path = format!("/containers/{container}/archive?path=/");
+        // Or a link would take the place of a directory, with all that is mounted below it by whichever path.
+        let path = format!("/containers/{container}/archive?path=/&noOverwriteDirNonDir=1");
         self.local.answer(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
     }
 
