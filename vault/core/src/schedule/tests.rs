@@ -451,6 +451,12 @@ fn joining_a_network_needs_the_right_to_its_name_and_staying_in_it_does_not() {
         (Action::CreateService(id, in_shop("web", "old")), 2),
         (update(in_shop("web", "new")), 1),
         (update(in_shop("db", "old")), 2),
+        (
+            update(Box::new(with(*in_shop("web", "old"), |task| {
+                task.hostname = crate::service::Hostname::parse("db").ok()
+            }))),
+            2,
+        ),
     ] {
         assert_eq!(bench.state.needs(&action, Timestamp::default()).len(), needs, "{action:?}");
     }

@@ -12,6 +12,9 @@ pub const ACROSS_NODES: &str = "place them on one node with a constraint, or kee
 /// Those that every engine has.
 const PREDEFINED: [&str; 4] = ["bridge", "default", "host", "none"];
 
+/// An engine takes a name of so many hexadecimal digits for an ID first.
+const ID_DIGITS: usize = 64;
+
 /// A service's place in a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
@@ -27,6 +30,8 @@ pub enum NetworkError {
         "invalid name of a network or alias: use up to {NETWORK_NAME_BYTES_MAX} letters, digits, '.', '_' and '-', beginning with a letter or digit"
     )]
     Name,
+    #[error("this is the ID of an engine's network, which services cannot join: give a name")]
+    Id,
     #[error("{0} is a pre-defined network")]
     Predefined(String),
     #[error("network {0} is named twice")]
@@ -46,6 +51,9 @@ impl Attachment {
     pub fn parse(network: String, aliases: Vec<String>) -> Result<Self, NetworkError> {
         if !is_name(&network) || !aliases.iter().all(|alias| is_name(alias)) {
             return Err(NetworkError::Name);
+        }
+        if network.len() == ID_DIGITS && network.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(NetworkError::Id);
         }
         if PREDEFINED.contains(&network.as_str()) {
             return Err(NetworkError::Predefined(network));
@@ -71,6 +79,7 @@ mod tests {
             ("container:db", "db", Err(NetworkError::Name)),
             ("../containers", "db", Err(NetworkError::Name)),
             ("", "db", Err(NetworkError::Name)),
+            (&"a".repeat(64), "db", Err(NetworkError::Id)),
             ("shop", "", Err(NetworkError::Name)),
             ("host", "db", Err(NetworkError::Predefined("host".to_owned()))),
         ] {

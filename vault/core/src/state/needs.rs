@@ -137,7 +137,11 @@ impl State {
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
-            needs.extend(on_networks(known.spec.task.networks(), &next.task));
+            // A container answers to its host name, too.
+            let is_renamed =
+                next.task.hostname.is_some() && next.task.hostname != known.spec.task.hostname;
+            let kept = if is_renamed { &[] } else { known.spec.task.networks() };
+            needs.extend(on_networks(kept, &next.task));
         }
         needs
     }
@@ -212,7 +216,7 @@ fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = Need> {
 /// Whoever joins a network can answer to any name in it, and is sent the passwords for that name. So networks count among the
 /// names of services. What a service has already, it may keep.
 fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = Need> {
-    let why = "join this network, or change aliases in it: that needs 'write' on services of the network's name";
+    let why = "join this network, or change aliases or the host name in it: that needs 'write' on services of the network's name";
     let new = task.networks().iter().filter(|one| !known.contains(one));
     new.map(move |one| Need::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
 }
