@@ -36,7 +36,7 @@ use vault_core::id::TaskId;
 use vault_core::service::TaskSpec;
 use vault_core::task::TaskState;
 
-use crate::runner::{Confiner, Engine};
+use crate::runner::{Confiner, Engine, NetworkPool};
 use crate::supervisor::client::SupervisorClient;
 use volumes::Volumes;
 
@@ -63,6 +63,8 @@ pub struct Setup {
     pub confiner: Confiner,
     /// What runs images, if they are run here.
     pub engine: Option<Engine>,
+    /// The addresses of its containers' networks.
+    pub network_pool: NetworkPool,
     /// The directory of the daemon's socket.
     pub run_dir: PathBuf,
     /// Whom tasks are left with, should this process end.
@@ -105,7 +107,12 @@ pub(crate) async fn serve(
     let mut readers = Box::pin(volumes::watch(setup.volumes.clone(), setup.logs.clone()));
     let containers = setup.engine.clone().map(|engine| {
         containers::clear_ways(&setup.run_dir);
-        Containers::start(engine, here.node_id.clone(), held.iter().map(|task| task.id))
+        Containers::start(
+            engine,
+            here.node_id.clone(),
+            setup.network_pool,
+            held.iter().map(|task| task.id),
+        )
     });
     let mut agent = Agent {
         works: works.clone(),

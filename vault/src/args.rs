@@ -13,6 +13,7 @@ use crate::api::remote::TlsFiles;
 use crate::audit::{self, Sink};
 use crate::manager::client_certificates::ApiPort;
 use crate::metrics;
+use crate::runner::NetworkPool;
 
 /// Where a Docker Engine serves if nothing else is said.
 pub(crate) const DOCKER_SOCKET: &str = "/run/docker.sock";
@@ -133,6 +134,10 @@ pub struct Args {
     /// [default: unix:///run/docker.sock with --runner docker or --volumes]
     #[arg(long, env = "COFFERD_DOCKER_HOST", value_name = "unix://PATH", value_parser = parse_socket)]
     pub docker_host: Option<PathBuf>,
+
+    /// Addresses for the networks of containers: a /16 that this node needs for nothing else. Each network gets a /24
+    #[arg(long, env = "COFFERD_NETWORK_POOL", value_name = "CIDR", default_value = "10.213.0.0/16", value_parser = NetworkPool::parse)]
+    pub network_pool: NetworkPool,
 
     /// Serve people on other machines here, by TLS: `coffer login`, and Docker's clients. 0.0.0.0:2376 is usual
     #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT")]

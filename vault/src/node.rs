@@ -58,7 +58,7 @@ use crate::os::low_priority_runtime::LowPriorityRuntime;
 use crate::os::poll_limiter::PollLimiter;
 use crate::raft::View;
 use crate::recovery::restore::RestoreError;
-use crate::runner::{Confiner, Engine, watch_silence};
+use crate::runner::{Confiner, Engine, NetworkPool, watch_silence};
 use crate::storage::diskkey::DiskKeyError;
 use crate::supervisor::FILES;
 use crate::supervisor::client::SupervisorClient;
@@ -84,6 +84,7 @@ pub struct Config {
     pub confiner: Confiner,
     /// The socket of the Docker Engine that runs images here, if one does.
     pub engine: Option<PathBuf>,
+    pub network_pool: NetworkPool,
     /// The socket of one that `docker` may reach through ours.
     pub docker_host: Option<PathBuf>,
     /// Where plugins have their sockets.
@@ -330,6 +331,7 @@ impl Daemon {
             hide,
             confiner: self.config.confiner.clone(),
             engine: self.config.engine.clone().map(Engine::at),
+            network_pool: self.config.network_pool,
             run_dir: self.config.run_dir.clone(),
             supervisor: self.config.inheritance.supervisor.clone(),
             volumes: self.config.volumes.clone(),

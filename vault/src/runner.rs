@@ -25,7 +25,7 @@ mod task_parts;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub(crate) use container::{BridgeError, NODE_LABEL, TASK_LABEL, test_of, watch_silence};
-pub use container::{Container, ContainerSpec, Engine};
+pub use container::{Container, ContainerSpec, Engine, NetworkPool};
 pub use error::{LaunchError, Step};
 pub use limits::SPEC_BYTES_MAX;
 pub use message::DecodeError;

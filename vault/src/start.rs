@@ -256,6 +256,7 @@ fn config(
     let ports = ports.filter(|port| *port != 0).collect();
     Config {
         confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory, ports),
+        network_pool: args.network_pool,
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
         docker_host: args.docker_host(),
         state_dir: args.state_dir,

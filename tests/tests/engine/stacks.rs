@@ -73,6 +73,7 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
         on.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
             && on.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
     });
+    assert!(on.bridges().contains("10.213.1.0/24"), "{}", on.bridges());
     let ports = || on.docker("service ps --format {{.Ports}} shop_db").said();
     wait_until("its port is known", || ports().contains("->80/tcp"));
     let task = on.docker("service ps -q shop_db").word();

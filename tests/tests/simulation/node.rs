@@ -134,6 +134,7 @@ async fn serve(node: usize, manager: Manager) {
     let limits = limits().expect("the disk is there");
     let config = Config {
         confiner: vault::runner::Confiner::default(),
+        network_pool: vault::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: PathBuf::from("/nowhere"),
         run_dir: PathBuf::from("/nowhere"),
         listen: ([0, 0, 0, 0], PORT).into(),

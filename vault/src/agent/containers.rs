@@ -15,7 +15,7 @@ use vault_core::id::TaskId;
 use vault_core::service::Attachment;
 
 use crate::os::unix_http::LocalError;
-use crate::runner::{BridgeError, Engine};
+use crate::runner::{BridgeError, Engine, NetworkPool};
 
 /// Beside the socket: where a container's files are on their way to it.
 pub(super) const WAY: &str = "way-";
@@ -25,6 +25,7 @@ const AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct Containers {
     pub engine: Engine,
     pub node_id: String,
+    pool: NetworkPool,
     /// With the names of their networks.
     ours: Mutex<BTreeMap<TaskId, Vec<String>>>,
     /// Held while bridges are made or removed: one that a task has found there stays.
@@ -44,11 +45,12 @@ impl Containers {
     pub(super) fn start(
         engine: Engine,
         node_id: String,
+        pool: NetworkPool,
         held: impl Iterator<Item = TaskId>,
     ) -> Arc<Self> {
         let ours = Mutex::new(held.map(|task| (task, Vec::new())).collect());
         let (bridges, ended) = Default::default();
-        let all = Arc::new(Self { engine, node_id, ours, bridges, ended });
+        let all = Arc::new(Self { engine, node_id, pool, ours, bridges, ended });
         tokio::spawn(sweep(Arc::downgrade(&all)));
         all
     }
@@ -63,7 +65,7 @@ impl Containers {
     pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
         for Attachment { network, .. } in networks {
             let _alone = self.bridges.lock().await;
-            self.engine.make_bridge(network, &self.node_id).await?;
+            self.engine.make_bridge(network, &self.node_id, self.pool).await?;
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ pub use engine::Engine;
 pub(crate) use engine::{NODE_LABEL, TASK_LABEL};
 pub(super) use helper::run;
 pub(crate) use networks::BridgeError;
+pub use networks::NetworkPool;
 use serde_json::Value;
 pub(crate) use silence::watch_silence;
 

@@ -22,6 +22,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
         confiner: crate::runner::Confiner::default(),
+        network_pool: crate::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: folder.path().to_owned(),
         run_dir: folder.path().to_owned(),
         listen: "127.0.0.1:2377".parse().unwrap(),
