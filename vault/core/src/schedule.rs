@@ -256,7 +256,9 @@ impl<'a> Planner<'a> {
     /// Forgets what ended long ago.
     fn trim(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
         let (kept, fewer_at) = history::kept(self.state, service, tasks, self.now);
-        fewer_at.into_iter().for_each(|at| self.wake(at));
+        if let Some(at) = fewer_at {
+            self.wake(at);
+        }
         let older = tasks.split_last().map_or(&[][..], |(_, older)| older);
         let ended: Vec<_> = older.iter().filter(|task| task.status.state.has_ended()).collect();
         let surplus = ended.len().saturating_sub(kept.saturating_sub(1));

@@ -27,21 +27,6 @@ pub(crate) fn tail_from(tail: i64) -> Option<u32> {
     u32::try_from(lines).ok()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn how_many_lines_is_said_as_swarm_says_it() {
-        for (tail, wire) in [(None, 0), (Some(0), -1), (Some(10), -11)] {
-            assert_eq!(tail_to(tail), wire);
-            assert_eq!(tail_from(wire), tail);
-        }
-        assert_eq!(tail_from(5), None);
-        assert_eq!(tail_from(i64::MIN), None);
-    }
-}
-
 /// A port of the node's own address, in Swarm's words.
 pub(crate) fn port_to(port: Port) -> swarmkit::PortConfig {
     const HOST_MODE: i32 = 1;
@@ -61,4 +46,19 @@ pub(crate) fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
         published: port.published_port.try_into().ok()?,
         is_mesh: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn how_many_lines_is_said_as_swarm_says_it() {
+        for (tail, wire) in [(None, 0), (Some(0), -1), (Some(10), -11)] {
+            assert_eq!(tail_to(tail), wire);
+            assert_eq!(tail_from(wire), tail);
+        }
+        assert_eq!(tail_from(5), None);
+        assert_eq!(tail_from(i64::MIN), None);
+    }
 }

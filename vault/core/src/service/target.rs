@@ -62,8 +62,8 @@ impl TaskSpec {
                 return Err(TargetError::TooDeep.into());
             }
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
-            for path in file.into_iter().chain(grant.link().filter(|_| self.image.is_some())) {
-                let Some(first) = places.insert(path, grant) else { continue };
+            let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
+            if let Some(first) = paths.find_map(|path| places.insert(path, grant)) {
                 let (first, second) = (first.name.clone(), grant.name.clone());
                 let (class, target) = (grant.class, grant.target.clone());
                 return Err(PlaceError::Twice { class, first, second, target });
