@@ -18,7 +18,7 @@ services:
   web:
     image: box:1
     command: sh -c 'test -t 0 && echo terminal; until busybox wget -qO- http://db; do sleep 0.1; done; sleep 1000'
-    stop_grace_period: 0s
+    stop_grace_period: 2s
     tty: true
     stdin_open: true
 networks:
@@ -96,6 +96,9 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
     }
     assert!(on.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
     assert!(on.docker("stack rm shop").said().contains("Removing network shop_default"));
+    wait_until("the stack has no tasks", || on.docker("stack ps -q shop").stdout.is_empty());
+    let running = on.engine.call("GET", "/containers/json", "").expect("it answers").body;
+    assert!(!running.contains("shop_web"), "{running}");
     on.docker("network rm proxy").said();
     wait_until("the bridges are gone", || !on.bridges().contains("coffer.network"));
     // Nobody said that tasks may reach the containers of this one.

@@ -22,7 +22,7 @@ use crate::{Backend, body, services};
 const NO_OVERLAY: &str = "this swarm has no overlay networks: on each node this one is a bridge, and its tasks reach only those on the same node";
 const NO_ENGINE: &str = "this needs a Docker Engine, and none is open to you here. For a network of services, use 'docker network create -d overlay'";
 /// On each part of a stack: the stack's name.
-const STACK: &str = "com.docker.stack.namespace";
+pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
 /// Before the IDs in a list of a stack's networks, and no others: clients bring them back when the stack is gone.
 const OF_STACK: &str = "stack.";

@@ -10,6 +10,7 @@ use vault_core::task::TaskState;
 use crate::Backend;
 use crate::answer::{self, Answer, ok};
 use crate::calls::{self, ask};
+use crate::networks::STACK;
 use crate::query::Query;
 use crate::refused::Refused;
 use crate::{nodes, reach, services, time};
@@ -185,7 +186,21 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
     let (tasks, shown) = all(backend).await?;
-    let own = nodes::all(backend).await?.self_id;
+    let v1::ListNodesResponse { self_id: own, nodes, .. } = nodes::all(backend).await?;
+    // Labels go with their service. A client that waits for the end of a stack that is gone is shown all tasks that are still
+    // ending without a service: it had better wait for too many than start a second database.
+    let has_labels = |(service, _): &(Service, Value)| {
+        wanted.admits_labels("label", service.spec.labels.as_map())
+    };
+    let is_stack_gone =
+        query.text("filters").contains(STACK) && !shown.services.values().any(has_labels);
+    let is_ending = |task: &v1::Task| {
+        shown.service(task).is_none()
+            && task.state() <= v1::TaskState::Running
+            && nodes
+                .iter()
+                .any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
+    };
     let is_wanted = |task: &&v1::Task| {
         let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
         let name = format!("{}.{slot}.{}", task.service_name, task.id);
@@ -206,7 +221,8 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
             })
             && wanted.admits("runtime", |runtime| runtime == "container")
             && wanted.admits("_up-to-date", |wanted| (wanted == "true") != task.is_outdated)
-            && wanted.admits_labels("label", &shown.labels(task))
+            && (wanted.admits_labels("label", &shown.labels(task))
+                || is_stack_gone && is_ending(task))
     };
     let tasks: Vec<v1::Task> = tasks.iter().filter(is_wanted).cloned().collect();
     // A template can be long, and each task has its own copy.
