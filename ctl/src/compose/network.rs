@@ -76,7 +76,8 @@ impl Networks {
 
 fn name_of(key: &str, place: &Place<'_>, stack: &str) -> Result<String, ComposeError> {
     let name_in = |place: &Place<'_>| place.member("name").map(|name| name.text()).transpose();
-    let name = name_in(place)?;
+    // An empty one comes from a variable that is not set.
+    let name = name_in(place)?.filter(|name| !name.is_empty());
     if let Some(external) = place.member("external") {
         let older = name_in(&external)?;
         if older.is_some() || external.truth()? {

@@ -309,7 +309,7 @@ services:
   db: { image: box, logging: { driver: local, options: { max-size: 1m } }, tty: true }
   web: { image: box, networks: { outer: , inner: { aliases: [www], ipv4_address: 10.0.0.5 } } }
   cron: { command: [sleep, '1'], logging: { driver: none } }
-networks: { inner: { internal: true }, outer: { external: true, name: proxy } }",
+networks: { inner: { internal: true, name: '' }, outer: { external: true, name: proxy } }",
     )
     .unwrap();
     let joined = |service: &StackService| {

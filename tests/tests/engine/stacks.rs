@@ -68,6 +68,7 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
     let internal = on.docker("network create -d overlay --internal proxy");
     assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
     assert_eq!(on.docker("network create -d overlay --attachable proxy").word(), "proxy");
+    assert_eq!(on.docker("network inspect -f {{.Attachable}} proxy").word(), "true");
     wait_until("the cluster knows networks", || on.docker(&deploy).code == Some(0));
     wait_until("web has reached db, from a terminal", || {
         on.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")

@@ -188,7 +188,7 @@ async fn remove(backend: &Backend, name: &str, network: Network) -> Answer {
 }
 
 fn shown(id: &str, name: &str, network: &Network) -> Value {
-    json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Labels": network.labels })
+    json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Attachable": true, "Labels": network.labels })
 }
 
 fn fits(wanted: &Pairs, name: &str, network: &Network) -> bool {

@@ -349,8 +349,9 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
             warnings.push(format!("port {published}: its Name is not kept"));
         }
         if is_mesh {
+            let named = if published == 0 { target } else { published };
             warnings.push(format!(
-                "port {published}: it is published on the nodes that run a task, for this swarm has no routing mesh"
+                "port {named}: it is published on the nodes that run a task, for this swarm has no routing mesh"
             ));
         }
         let protocol = match port.text("Protocol")?.as_str() {
