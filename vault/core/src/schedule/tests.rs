@@ -453,7 +453,7 @@ fn joining_a_network_needs_the_right_to_its_name_and_staying_in_it_does_not() {
         (update(in_shop("db", "old")), 2),
         (
             update(Box::new(with(*in_shop("web", "old"), |task| {
-                task.hostname = crate::service::Hostname::parse("db").ok()
+                task.hostname = crate::service::Hostname::parse("db").ok();
             }))),
             2,
         ),
