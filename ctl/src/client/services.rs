@@ -4,12 +4,15 @@ use proto::v1;
 use proto::v1::services_client::ServicesClient;
 use service_spec::Service;
 use service_spec::message::spec_to;
+use vault_core::feature;
+use vault_core::feature::Level;
 use vault_core::service::ServiceSpec;
 
 use super::Answers;
 use super::CallError;
 use super::Channel;
 use super::Client;
+use super::Refusal;
 use super::convert;
 use super::filled;
 use super::not_understood;
@@ -30,7 +33,20 @@ impl Client {
         ServicesClient::new(self.channel.clone())
     }
 
+    /// A daemon that knows no jobs would skip the field that says so, and restart the tasks for ever.
+    async fn refuse_unknown_job(&self, spec: &ServiceSpec) -> Result<(), CallError> {
+        if !spec.is_job() {
+            return Ok(());
+        }
+        let level = Level(Box::pin(self.status()).await?.level);
+        feature::permit(feature::JOBS, level).map_err(|low| CallError::Refused {
+            message: low.to_string(),
+            refusal: Refusal::Precondition,
+        })
+    }
+
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
+        self.refuse_unknown_job(spec).await?;
         let request = v1::CreateServiceRequest {
             spec: Some(spec_to(spec)),
             request_id: chance::bytes::<16>().to_vec(),
@@ -97,6 +113,7 @@ impl Client {
         seen: &Service,
         spec: &ServiceSpec,
     ) -> Result<(), CallError> {
+        self.refuse_unknown_job(spec).await?;
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let spec = Some(spec_to(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };

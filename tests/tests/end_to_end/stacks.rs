@@ -196,3 +196,17 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
     assert!(deploy(second).said().ends_with("Removing service shop_old\n"));
     daemon.end();
 }
+
+#[test]
+fn a_job_does_not_become_an_endless_service() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let deploy = |mode: &str| {
+        let text = format!("services: {{ a: {{ command: 'true', deploy: {{ mode: {mode} }} }} }}");
+        node.coffer_reading(&["stack", "deploy", "-c", "-", "shop"], text.as_bytes())
+    };
+    deploy("replicated-job").said();
+    let refused = deploy("replicated");
+    assert!(refused.stderr.contains("a job cannot become an endless service"), "{refused:?}");
+    daemon.end();
+}

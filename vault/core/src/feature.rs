@@ -84,7 +84,7 @@ pub const PIPELINES: Level = Level(12);
 pub const COMMAND_LIMITS: Level = Level(12);
 
 /// Since when services may be jobs.
-const JOBS: Level = Level(13);
+pub const JOBS: Level = Level(13);
 
 /// Since when tasks are known with the ID and the ports of their containers.
 pub const CONTAINER_IDS: Level = Level(13);

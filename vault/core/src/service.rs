@@ -32,7 +32,7 @@ mod update;
 mod variable;
 mod word;
 
-pub use change::{ChangeError, needs_root, refuse_stale_pins};
+pub use change::{ChangeError, needs_root, refuse_endless_job, refuse_stale_pins};
 pub use container::{
     ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
     Protocol, Reserved, Source, Ulimit, Volume,

@@ -75,7 +75,7 @@ pub(super) fn of_manager_call(error: &manager::CallError) -> Status {
         }
         manager::CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
         manager::CallError::Service(error) => {
-            let ChangeError::StaysPinned { .. } = error;
+            let (ChangeError::StaysPinned { .. } | ChangeError::EndlessJob) = error;
             Status::new(Code::InvalidArgument, error.to_string())
         }
         manager::CallError::Keys(error) => Status::new(Code::Internal, chain(error)),

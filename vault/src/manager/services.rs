@@ -5,7 +5,7 @@ use std::sync::Arc;
 use vault_core::access::{Kind, Verb};
 use vault_core::command::{Action, UpdateService};
 use vault_core::id::ServiceId;
-use vault_core::service::{Service, ServiceSpec, refuse_stale_pins};
+use vault_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
 
 use super::{CallError, Changed, Manager, RequestContext};
 use crate::os::entropy;
@@ -32,6 +32,7 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
         let service = self.find_service(&context, reference).await?;
+        refuse_endless_job(&service, &spec)?;
         // Only for those who may read its specification.
         if self.consensus.with_state(|state| self.rights(state, &context)).may(
             Verb::Read,

@@ -11,6 +11,15 @@ pub enum ChangeError {
         "{class} {name} would stay with version {version}, where it was pinned: take it anew with --{class}-rm {name} --{class}-add {name}"
     )]
     StaysPinned { class: Class, name: SecretName, version: VersionRef },
+    #[error(
+        "a job cannot become an endless service: remove it, and create the service. If you did not ask for that, upgrade coffer"
+    )]
+    EndlessJob,
+}
+
+/// Refuses to make a job endless. A client that knows no jobs asks for just that with each update.
+pub fn refuse_endless_job(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
+    if known.spec.is_job() && !wanted.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
 }
 
 /// What only root may do of a change, if anything: root alone gives tasks what is as good as root, such as a user of the
