@@ -324,6 +324,7 @@ for (status, text), expected, words in [
     (odd({"Healthcheck": {"Retries": 9}}), 201, "Healthcheck has no Test"),
     (odd({"Mounts": [{"Target": "/t", "TmpfsOptions": {"Mode": 1}}]}), 501, "TmpfsOptions"),
     (odd({"Hosts": ["10.0.0.1 a b"]}, Name="hosts"), 201, ""),
+    (post("/nodes/self/update", {"Name": "n"}, version=1), 501, "Name of a node"),
     (post("/services/web/update", {}, version=1, rollback="bogus"), 400, "rollback option"),
     (post("/services/web/update", {}, version=1, registryAuthFrom="previous-spec"), 501, "registryAuthFrom"),
 ]:

@@ -136,7 +136,10 @@ pub(crate) async fn update(
 ) -> Answer {
     let expected = query.version("node")?;
     let given = Given::of(body)?;
-    given.only(&["Name", "Labels", "Role", "Availability"])?;
+    if !given.text("Name")?.is_empty() {
+        return Err(Refused::unsupported("the Name of a node (use a label)"));
+    }
+    given.only(&["Labels", "Role", "Availability"])?;
     let (role, labels) = (role_from(&given.text("Role")?)?, given.labels("Labels")?);
     let availability = availability_from(&given.text("Availability")?)?;
     let node = find(backend, reference).await?;
@@ -149,10 +152,6 @@ pub(crate) async fn update(
         expected: Some(expected),
     };
     ask(calls::nodes(&backend.calls).update(request)).await?;
-    // Swarm keeps a name and does nothing with it. Clients send one by habit, and the answer has no place for a warning.
-    if !given.text("Name")?.is_empty() {
-        tracing::warn!(node = %node.id, "a Docker client named a node: the name is not kept, use a label");
-    }
     done(StatusCode::OK)
 }
 
