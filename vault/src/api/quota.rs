@@ -107,7 +107,8 @@ impl Quotas {
             reserved: Arc::clone(&reserved),
             head: Vec::new(),
             missing: 0,
-            late: terms.is_prompt.then(|| Box::pin(sleep(MESSAGE_PATIENCE))),
+            is_awaited: terms.is_prompt,
+            late: None,
         };
         Ok((Body::new(metered), reserved))
     }
@@ -122,7 +123,9 @@ struct Metered {
     head: Vec<u8>,
     /// Bytes of the current message that have not arrived.
     missing: usize,
-    /// The deadline of the current message.
+    /// Whether a message is due, or has begun.
+    is_awaited: bool,
+    /// Its deadline, from the first time that it has to be waited for. Most messages are there at once.
     late: Option<Pin<Box<Sleep>>>,
 }
 
@@ -146,12 +149,10 @@ impl Metered {
                 self.reserve(self.missing)?;
             }
         }
-        let is_whole = self.missing == 0 && self.head.is_empty();
-        self.late = if is_whole {
-            None
-        } else {
-            self.late.take().or_else(|| Some(Box::pin(sleep(MESSAGE_PATIENCE))))
-        };
+        self.is_awaited = self.missing > 0 || !self.head.is_empty();
+        if !self.is_awaited {
+            self.late = None;
+        }
         Ok(())
     }
 
@@ -175,12 +176,16 @@ impl hyper::body::Body for Metered {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        if polled.is_pending() && self.is_awaited {
+            self.late.get_or_insert_with(|| Box::pin(sleep(MESSAGE_PATIENCE)));
+        }
         if self.late.as_mut().is_some_and(|late| late.as_mut().poll(context).is_ready()) {
             return Poll::Ready(Some(Err(Status::deadline_exceeded(
                 "the message did not arrive in time",
             ))));
         }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let frame = ready!(polled);
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
@@ -341,27 +346,28 @@ mod tests {
     }
 
     // Case 52.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_message_has_to_end_in_time() {
-        let (quotas, short) = (Quotas::default(), [head(9), vec![0; 9]].concat());
-        let reserved =
-            Reservation { quota: quotas.of(LimitKey::Certified), permit: Mutex::default() };
-        let mut metered = Metered {
-            body: Body::new(Said(vec![])),
-            longest: 100,
-            reserved: Arc::new(reserved),
-            head: Vec::new(),
-            missing: 0,
-            late: None,
-        };
-        for (said, is_waited_for) in
-            [(&short[..], false), (&short[..3], true), (&short[3..], false), (&short[..10], true)]
-        {
-            metered.follow(said).unwrap();
-            assert_eq!(metered.late.is_some(), is_waited_for, "{said:?}");
+        let short = [head(9), vec![0; 9]].concat();
+        for (is_prompt, said, is_late) in [
+            (false, vec![], false),
+            (true, vec![], true),
+            (true, vec![&short[..]], false),
+            (false, vec![&short[..3]], true),
+            (false, vec![&short[..3], &short[3..]], false),
+            (false, vec![&short[..], &short[..10]], true),
+        ] {
+            let body = Body::new(Said(said.iter().map(|part| part.to_vec()).collect()));
+            let terms = Terms { is_prompt, ..TERMS };
+            let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
+            let mut next =
+                async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+            for _ in &said {
+                next().await.expect("there is more").expect("it is in time");
+            }
+            let ended = tokio::time::timeout(2 * MESSAGE_PATIENCE, next()).await.ok().flatten();
+            let expected = is_late.then_some(tonic::Code::DeadlineExceeded);
+            assert_eq!(ended.map(|frame| frame.unwrap_err().code()), expected, "{said:?}");
         }
-        metered.late = Some(Box::pin(sleep(std::time::Duration::ZERO)));
-        let frame = poll_fn(|context| Pin::new(&mut metered).poll_frame(context)).await;
-        assert_eq!(frame.unwrap().unwrap_err().code(), tonic::Code::DeadlineExceeded);
     }
 }
