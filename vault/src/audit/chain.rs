@@ -264,7 +264,7 @@ impl Chain {
 
 impl Writer {
     /// Returns once they are on the disk.
-    pub(super) fn append(&self, records: &[Record]) {
+    pub(super) fn append(&self, records: &[&Record]) {
         if records.is_empty() {
             return;
         }

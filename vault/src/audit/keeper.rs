@@ -132,10 +132,9 @@ impl Drop for Keeper {
 impl Keeper {
     pub(super) fn run(&self) {
         loop {
-            let (mut records, flushes, is_ending) = self.next_round();
+            let (records, flushes, is_ending) = self.next_round();
             for log in Log::ALL {
-                let own: Vec<Record> =
-                    records.extract_if(.., |record| record.log() == log).collect();
+                let own: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
                 log.of(&self.writers).append(&own);
                 self.expire(log);
             }
@@ -156,7 +155,9 @@ impl Keeper {
         work.wait_while_for(&mut pending, |p| p.is_idle(), EXPIRE_EVERY);
         work.wait_while_for(&mut pending, |p| !p.is_urgent(), GATHER);
         let all = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
-        let mut records = std::mem::take(&mut pending.records);
+        // As many again are likely, and a list that grows is copied and wiped each time.
+        let next = Vec::with_capacity(pending.records.len().min(2 * GATHER_RECORDS));
+        let mut records = std::mem::replace(&mut pending.records, next);
         records.extend(pending.aggregator.take(clock::now().secs(), all));
         let (flushes, is_ending) = (std::mem::take(&mut pending.flushes), pending.is_ending);
         drop(pending);
@@ -183,7 +184,7 @@ impl Keeper {
         }
         if log != Log::Calls {
             let text = format!("dropped records {first} to {last} of {}: {}", log.name(), why());
-            Log::Changes.of(&self.writers).append(&[Record::notice(clock::now(), text)]);
+            Log::Changes.of(&self.writers).append(&[&Record::notice(clock::now(), text)]);
         }
         log.of(&self.writers).drop_up_to(last);
     }
