@@ -41,13 +41,13 @@ impl Attribution {
 
     /// Of a caller, and the binding that allowed its call. Nothing if there is nothing to say, as of root.
     pub fn of(rights: &Rights, binding: Option<&Binding>, detail: String) -> Option<Self> {
-        let attribution = Self {
-            identity: rights.identity().map_or_else(String::new, |one| one.name.to_string()),
+        let is_anybody = rights.identity().is_some() || rights.session().is_some();
+        (is_anybody || binding.is_some() || !detail.is_empty()).then(|| Self {
+            identity: rights.identity().map_or_else(String::new, |one| one.name.as_str().into()),
             login: rights.session().map_or_else(String::new, ToString::to_string),
-            binding: binding.map_or_else(String::new, ToString::to_string),
+            binding: binding.map_or_else(String::new, Binding::text),
             detail,
             note: Note::NONE,
-        };
-        Some(attribution).filter(|one| *one != Self::default())
+        })
     }
 }

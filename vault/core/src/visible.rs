@@ -51,10 +51,11 @@ impl Rights {
         reference: &str,
     ) -> Result<&'a Arc<T>, Refusal> {
         let kind = kind.into();
-        let sees_all = self.may(Verb::See, kind, "*");
-        let is_seen = |one: &T| sees_all || self.may(Verb::See, kind, one.folded().as_str());
+        let is_seen = |one: &T| self.is_root() || self.may(Verb::See, kind, one.folded().as_str());
         table.find_among(reference, is_seen).map_err(|failed| match failed {
-            LookupError::NotFound if !sees_all => self.not_found(kind.into(), reference).into(),
+            LookupError::NotFound if !self.may(Verb::See, kind, "*") => {
+                self.not_found(kind.into(), reference).into()
+            }
             LookupError::NotFound | LookupError::Ambiguous(_) => {
                 Refusal::lookup(kind, reference, failed)
             }

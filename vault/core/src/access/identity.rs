@@ -30,17 +30,21 @@ impl Binding {
     pub fn is(&self, other: &Self) -> bool {
         (&self.subject, self.role, &self.names) == (&other.subject, other.role, &other.names)
     }
+
+    /// As it is typed behind `coffer access grant`. Every audit record has one, so it is made in one piece.
+    pub(crate) fn text(&self) -> String {
+        let text = [self.subject.as_str(), self.role.as_str(), self.names.as_str()].join(" ");
+        if self.until == FOREVER {
+            text
+        } else {
+            format!("{text} until {}", self.until.to_second())
+        }
+    }
 }
 
-/// As it is typed behind `coffer access grant`.
 impl fmt::Display for Binding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {} {}", self.subject, self.role, self.names)?;
-        if self.until == FOREVER {
-            Ok(())
-        } else {
-            write!(out, " until {}", self.until.to_second())
-        }
+        out.write_str(&self.text())
     }
 }
 

@@ -64,7 +64,11 @@ impl Names {
         if crate::planted::on(crate::planted::Bug::FoldForgotten) {
             return compared == Some(own);
         }
-        compared.is_some_and(|compared| compared.eq_ignore_ascii_case(own))
+        // From the end: one caller's names tend to begin alike.
+        let is_same = |(one, own): (u8, u8)| one.to_ascii_lowercase() == own;
+        compared.is_some_and(|compared| {
+            compared.len() == own.len() && compared.bytes().zip(own.bytes()).rev().all(is_same)
+        })
     }
 
     /// As they are shown.

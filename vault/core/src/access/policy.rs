@@ -36,7 +36,7 @@ pub struct Policy {
     /// By subject. Invariant: no list is empty, and each subject exists.
     bindings: OrdMap<SubjectName, Arc<[Binding]>>,
     /// Invariant: exactly those of `identities`.
-    credentials: OrdMap<Credential, SubjectName>,
+    credentials: OrdMap<Credential, Arc<Identity>>,
     /// Some may have ended.
     pub(super) requests: OrdMap<ObjectId, AccessRequest>,
     pub(super) index: u64,
@@ -86,7 +86,7 @@ impl Policy {
 
     /// Whose a credential is, also if it has ended.
     pub fn owner(&self, credential: &Credential) -> Option<&Arc<Identity>> {
-        self.identities.get(self.credentials.get(credential)?)
+        self.credentials.get(credential)
     }
 
     /// The session of a key and its identity, also if it has ended.
@@ -125,9 +125,9 @@ impl Policy {
         least: &'a JwtLogin,
     ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> {
         let following = self.credentials.range(Credential::Login(Login::Jwt(least.clone()))..);
-        following.map_while(|(credential, name)| {
+        following.map_while(|(credential, identity)| {
             let Credential::Login(Login::Jwt(login)) = credential else { return None };
-            login.has_id_of(least).then_some((login, name))
+            login.has_id_of(least).then_some((login, &identity.name))
         })
     }
 
@@ -256,9 +256,10 @@ impl Policy {
     /// Adds an identity, or replaces the one of its name.
     pub fn put_identity(&mut self, identity: Identity) {
         self.remove_identity(&identity.name);
-        self.credentials.extend(credentials_of(&identity).map(|one| (one, identity.name.clone())));
+        let identity = Arc::new(identity);
+        self.credentials.extend(credentials_of(&identity).map(|one| (one, Arc::clone(&identity))));
         self.session_count = self.session_count.saturating_add(identity.sessions.len());
-        self.identities.insert(identity.name.clone(), Arc::new(identity));
+        self.identities.insert(identity.name.clone(), identity);
     }
 
     pub(super) fn remove_identity(&mut self, name: &SubjectName) {

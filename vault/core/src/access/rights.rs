@@ -90,7 +90,7 @@ impl Binding {
                 verb == Verb::See || self.names.is_all()
             }
         };
-        self.role.has(verb, kind) && fits()
+        fits() && self.role.has(verb, kind)
     }
 }
 
