@@ -8,7 +8,7 @@ use pki::public;
 use pki::rotation::Generation;
 
 use crate::access::{self, AccessRefusal, Caller};
-use crate::attribution::Note;
+use crate::attribution::{Attribution, Note};
 use crate::audit;
 use crate::backups;
 use crate::cluster::{ApiRoot, Cluster};
@@ -418,6 +418,8 @@ pub struct TaskReport {
 pub struct Applied {
     pub outcome: Outcome,
     pub events: Vec<Event>,
+    /// What the audit keeps of its author, as things stood before it.
+    pub attribution: Option<Attribution>,
 }
 
 /// What came of a command. Equal on all managers.

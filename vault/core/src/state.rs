@@ -170,19 +170,22 @@ impl State {
     pub fn apply(&mut self, index: u64, command: Command) -> Applied {
         self.index = index;
         self.clock = self.clock.max(command.at);
+        let rights = self.rights(command.actor.as_ref(), self.clock);
+        let attribution =
+            command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
         let answered = command.request.and_then(|id| self.requests.answer(id));
         #[cfg(debug_assertions)]
         let answered = answered.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(answer) = answered {
-            return Applied { outcome: answer.clone(), events: Vec::new() };
+            return Applied { outcome: answer.clone(), events: Vec::new(), attribution };
         }
         let mut stamp = Stamp { index, at: self.clock, events: Vec::new() };
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
-        let is_by_root = command.actor.as_ref().is_some_and(|actor| self.is_root(actor.caller));
-        let judged = self.judge_entry(command.actor.as_ref(), &command.action);
+        let is_by_root = command.actor.is_some() && rights.is_root();
+        let judged = self.judge_entry(rights, &command.action);
         let acted = judged.and_then(|rights| {
             self.act(&mut stamp, command.action).map_err(|refusal| rights.as_seen(refusal))
         });
@@ -197,7 +200,7 @@ impl State {
         for event in &mut stamp.events {
             event.is_by_root = is_by_root;
         }
-        Applied { outcome, events: stamp.events }
+        Applied { outcome, events: stamp.events, attribution }
     }
 
     fn act(&mut self, stamp: &mut Stamp, action: Action) -> Result<Outcome, Refusal> {

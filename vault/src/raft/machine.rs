@@ -54,8 +54,8 @@ pub(in crate::raft) struct SnapshotFile {
     pub name: String,
     /// Where it came from another manager: removed once nobody may want to read it any more.
     pub draft: Option<Arc<Draft>>,
-    /// What was read of it when it came in.
-    pub read: Option<View>,
+    /// What was read of it when it came in. Boxed: each of Raft's own messages has room for a snapshot.
+    pub read: Option<Box<View>>,
 }
 
 /// A file that is removed with its last owner. Raft may still want to read what came in when the call that
@@ -235,10 +235,8 @@ impl View {
     fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
         let touched = actor.as_ref().map_or_else(Vec::new, |_| command.action.objects());
-        let attribution =
-            actor.as_ref().and_then(|actor| self.state.attribute(actor, &command.action, at));
         let issued_before = self.state.issued().count();
-        let Applied { outcome, events } = self.state.apply(index, command);
+        let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // A certificate that nobody asked for by a call is told, too.
         if let Some(actor) = actor.or_else(|| (!issued.is_empty()).then_some(Actor::NOBODY)) {
@@ -315,7 +313,7 @@ impl RaftStateMachine<Types> for Machine {
         let SnapshotFile { folder, name: came_as, draft: _draft, read } = snapshot;
         let (ring, cluster) = (self.shelf.keys.ring(), self.shelf.cluster);
         let again = || read_view(&came_as, folder.as_ref(), &ring, cluster);
-        let view = read.map_or_else(again, Ok).map_err(io::Error::other)?;
+        let view = read.map_or_else(again, |view| Ok(*view)).map_err(io::Error::other)?;
         if view.meta() != *meta {
             return Err(io::Error::other("the snapshot is not the one that was announced"));
         }

@@ -105,25 +105,21 @@ impl State {
         }
         let needs = self.needs(action, now);
         // The right on the object comes first: no other refusal may tell of a hidden one.
-        if let Some(own) = needs.first().filter(|need| need.kind != Kind::Cluster) {
+        let mut needs = needs.iter().peekable();
+        if let Some(own) = needs.next_if(|need| need.kind != Kind::Cluster) {
             rights.require(own)?;
         }
         self.refuse_without_root(rights, action)?;
-        Ok(needs.iter().try_for_each(|need| rights.require(need))?)
+        Ok(needs.try_for_each(|need| rights.require(need))?)
     }
 
     /// The same of an entry that is applied, by the rules of the cluster's level: those before were judged by the manager that took
     /// the call. Returns whose eyes the outcome is for.
-    pub(super) fn judge_entry(
-        &self,
-        actor: Option<&Actor>,
-        action: &Action,
-    ) -> Result<Rights, Refusal> {
+    pub(super) fn judge_entry(&self, rights: Rights, action: &Action) -> Result<Rights, Refusal> {
         #[cfg(debug_assertions)]
         if planted::on(Bug::RightsJudgedAtTheDoorAlone) {
             return Ok(Rights::root());
         }
-        let rights = self.rights(actor, self.clock);
         if self.level() >= PEOPLE {
             return self.judge(&rights, action, self.clock).map(|()| rights);
         }
@@ -134,8 +130,8 @@ impl State {
     }
 
     /// What the audit keeps of the author of a command that is about to be applied.
-    pub fn attribute(&self, actor: &Actor, action: &Action, now: Timestamp) -> Option<Attribution> {
-        let (rights, now) = (self.rights(Some(actor), now), now.max(self.clock));
+    pub(super) fn attribute(&self, rights: &Rights, action: &Action) -> Option<Attribution> {
+        let now = self.clock;
         let detail =
             if let Action::Access(step) = action { step.to_string() } else { String::new() };
         if let Action::Access(step) = action
@@ -147,18 +143,15 @@ impl State {
         let binding = needs.first().and_then(|need| rights.binding_for(need));
         if let Action::Access(Step::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
-            return Attribution::of(&rights, binding, detail)
-                .map(|one| Attribution { note, ..one });
+            return Attribution::of(rights, binding, detail).map(|one| Attribution { note, ..one });
         }
-        Attribution::of(&rights, binding, detail)
+        Attribution::of(rights, binding, detail)
     }
 
     /// An admin over `*` may make a manager, and so is as good as root.
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
-        if rights.may(Verb::Write, Kind::Cluster, "") {
-            return Ok(());
-        }
         match self.root_only(action) {
+            Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
             Some(what) if rights.identity().is_some() => Err(RefusalKind::Denied
                 .because(format!("only root and admins over '*' may {what}"))
                 .into()),

@@ -213,7 +213,8 @@ impl RaftCalls for Door {
             return Err(Status::invalid_argument("snapshot: not the one that its head announces"));
         }
         let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
-        let file = SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(view) };
+        let file =
+            SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
         let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(ended)?;
         Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&answer.vote)) }))

@@ -369,10 +369,8 @@ fn an_upgrade_leaves_both_built_in_groups_what_they_had_and_a_new_cluster_binds_
 fn the_audit_is_told_who_by_which_login_and_by_which_binding() {
     let mut world = shop();
     world.root([join("bank", "dev"), give("bank admin bank-*", FOREVER)]);
-    let told = world
-        .state
-        .attribute(&actor("dev"), &give("ci reader bank-db", FOREVER), world.now)
-        .unwrap();
+    let told =
+        world.state.attribute(&world.rights("dev"), &give("ci reader bank-db", FOREVER)).unwrap();
     assert!(told.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"), "{}", told.login);
     assert_eq!(
         [told.identity, told.binding, told.detail],

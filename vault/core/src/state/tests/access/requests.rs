@@ -46,7 +46,7 @@ fn an_approval_gives_what_was_asked_for_from_then_on_and_once() {
     let reads = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
     assert!(!reads(&world));
-    let told = world.state.attribute(&actor("lead"), &approving("lead"), world.now).unwrap();
+    let told = world.state.attribute(&world.rights("lead"), &approving("lead")).unwrap();
     let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
     assert_eq!((told.detail, told.note.as_str()), (detail, "incident 7"));
     world.by("lead", approving("lead")).unwrap();
