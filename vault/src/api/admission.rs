@@ -40,7 +40,7 @@ pub(super) async fn admit(
     call: Call,
     freshness: Freshness,
 ) -> Result<Admission, Status> {
-    let who = call.who().ok_or_else(|| Status::permission_denied("nobody may make this call"))?;
+    let who = call.who();
     let is_remote = actor.caller == Some(Caller::Remote);
     let manager = match (daemon.manager(), who) {
         (_, Who::Socket | Who::Login) => return Ok(Admission::default()),

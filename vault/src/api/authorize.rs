@@ -43,7 +43,7 @@ fn terms(call: Call) -> Terms {
         Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
-    let longest = if call.who() == Some(Who::Login) { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    let longest = if call.who() == Who::Login { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
     Terms { longest, least_kib, is_prompt: true }
 }
 
@@ -130,10 +130,10 @@ impl GateLayer {
         // What nodes may call they call on the node port.
         if actor.caller.is_none_or(|caller| !may(caller, call)) {
             return Err(Status::permission_denied(match (call.who(), actor.caller) {
-                (Some(Who::Root(why)), Some(Caller::Operator)) => {
+                (Who::Root(why), Some(Caller::Operator)) => {
                     format!("only root may do this: {why}. Repeat it as root")
                 }
-                (Some(Who::Root(_) | Who::Socket), Some(Caller::Remote)) => {
+                (Who::Root(_) | Who::Socket, Some(Caller::Remote)) => {
                     "this cannot be done from another machine: repeat it on the node itself"
                         .to_owned()
                 }
@@ -141,7 +141,7 @@ impl GateLayer {
             }));
         }
         // It stays a stranger's connection, with a stranger's quota and records, also once its key has become a session.
-        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != Some(Who::Login) {
+        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != Who::Login {
             return Err(Status::unauthenticated(
                 "you are not logged in, or your login has ended: coffer login",
             ));
@@ -238,11 +238,8 @@ impl Visit {
         let looked_up =
             manager.map(|one| one.consensus().with_state(|state| state.rights(actor, one.now())));
         let rights = looked_up.as_ref().unwrap_or(&self.rights);
-        let right = self
-            .call
-            .and_then(Call::who)
-            .and_then(Who::right)
-            .filter(|_| code_of(response) == Code::Ok);
+        let right =
+            self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
         let name = response.extensions().get::<Touched>().and_then(|one| one.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
             Some(name) => rights.binding_for(&Need::new(verb, kind, name)),

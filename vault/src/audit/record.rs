@@ -66,7 +66,7 @@ impl Record {
     pub fn new(at: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
         let mut attribution = attribution.unwrap_or_default();
         let of_state = std::mem::take(&mut attribution.note);
-        if actor.note == Note::NONE {
+        if actor.note.as_str().is_empty() {
             actor.note = of_state;
         }
         let (touched, issued, removed) = Default::default();
@@ -115,7 +115,7 @@ impl Record {
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::AccessLogout))
-                || call.and_then(Call::who) == Some(Who::Login)
+                || call.map(Call::who) == Some(Who::Login)
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,

@@ -6,134 +6,6 @@ use super::role::Kind::{Access, Audit, Cluster, Config, Node, Secret, Service};
 use super::role::Verb::{Read, Remove, See, Write};
 use super::role::{Kind, Verb};
 
-/// A call that this daemon answers. The numbers stand in the audit and are never used twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Call {
-    SwarmInit,
-    SwarmInspect,
-    SwarmJoinTokens,
-    SwarmRotateKeys,
-    SwarmKeyStatus,
-    SwarmWatchKeys,
-    SwarmJoin,
-    SwarmLeave,
-    SwarmRotateToken,
-    SwarmStatus,
-    SwarmUpdate,
-    SwarmUnlockKey,
-    SwarmUnlock,
-    SwarmAwaitLock,
-    NodesList,
-    NodesInspect,
-    NodesUpdate,
-    NodesRemove,
-    NodesReenroll,
-    NodesConfirm,
-    SecretsCreate,
-    SecretsList,
-    SecretsInspect,
-    SecretsRemove,
-    SecretsRotate,
-    SecretsActivate,
-    SecretsRollback,
-    SecretsDestroy,
-    SecretsUpdate,
-    SecretsRead,
-    TokensCreate,
-    TokensList,
-    TokensRevoke,
-    CertificatesLog,
-    CertificatesVerifyLog,
-    CertificatesCrl,
-    RootsRotate,
-    RootsStatus,
-    RootsWatch,
-    RootsAbort,
-    RootsSignBy,
-    ConfigsCreate,
-    ConfigsList,
-    ConfigsInspect,
-    ConfigsRemove,
-    ConfigsRotate,
-    ConfigsActivate,
-    ConfigsRollback,
-    ConfigsDestroy,
-    ConfigsUpdate,
-    ServicesCreate,
-    ServicesList,
-    ServicesInspect,
-    ServicesTasks,
-    ServicesWatch,
-    ServicesRemove,
-    ServicesLogs,
-    ServicesUpdate,
-    ServicesRollback,
-    EventsWatch,
-    AuditQuery,
-    AuditVerify,
-    AuditCheckpoint,
-    BackupSave,
-    BackupInspect,
-    BackupVerify,
-    BackupRestore,
-    BackupSchedule,
-    AccessChallenge,
-    AccessLogin,
-    AccessLogout,
-    AccessWhoAmI,
-    AccessCanI,
-    AccessWho,
-    AccessList,
-    AccessGrant,
-    AccessRevoke,
-    AccessInvite,
-    AccessUpdateIdentity,
-    AccessUpdateGroup,
-    AccessRemove,
-    AccessLoginLine,
-    AccessAddLogin,
-    AccessSetIssuer,
-    AccessListIssuers,
-    AccessRemoveIssuer,
-    RaftVote,
-    RaftHeartbeat,
-    RaftAppend,
-    RaftSnapshot,
-    RaftHandOver,
-    RaftReadIndex,
-    RaftPropose,
-    ManagersAdmit,
-    ManagersKeyring,
-    ManagersKeepKeys,
-    ManagersHello,
-    ManagersList,
-    ManagersLogs,
-    ManagersReport,
-    ManagersReadAudit,
-    ManagersCheckAudit,
-    ManagersPublishAudit,
-    AuditRelay,
-    CaRoot,
-    CaUnlockKey,
-    CaIssue,
-    CaStatus,
-    DispatcherSession,
-    DispatcherHeartbeat,
-    DispatcherTaskStatus,
-    DispatcherAssignments,
-    LogsListen,
-    LogsPublish,
-    RequestsCreate,
-    RequestsList,
-    RequestsApprove,
-    RequestsDeny,
-    RequestsWithdraw,
-    PolicyExport,
-    PolicyPlan,
-    PolicyApply,
-    PolicyReach,
-}
-
 /// Who calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
@@ -184,153 +56,174 @@ const ALL_SECRETS: Who = Who::Root("it gives away, or puts in place, every secre
 const ROOT_CERTIFICATE: Who = Who::Admin("the root certificate decides which nodes are managers");
 const SETTINGS: Who = Who::Admin("autolock and the other settings hold for the whole swarm");
 const UNLOCK_KEY: Who = Who::Admin("the unlock key opens the managers' disks");
+const OTHER_CLUSTER: Who =
+    Who::Root("root of the other cluster may run anything on this machine from then on");
 
-/// All calls: number, path on the wire, and who may make them.
-pub const CALLS: &[(Call, u16, &str, Who)] = &[
-    (Call::SwarmInit, 1, "/coffer.v1.Swarm/Init", Who::Socket),
-    (Call::SwarmInspect, 2, "/coffer.v1.Swarm/Inspect", Who::Right(See, Cluster)),
-    (Call::SwarmJoinTokens, 3, "/coffer.v1.Swarm/JoinTokens", Who::Right(Write, Node)),
-    (Call::SwarmRotateKeys, 4, "/coffer.v1.Swarm/RotateKeys", Who::Right(Write, Node)),
-    (Call::SwarmKeyStatus, 5, "/coffer.v1.Swarm/KeyStatus", Who::Right(See, Cluster)),
-    (Call::SwarmWatchKeys, 270, "/coffer.v1.Swarm/WatchKeys", Who::Right(See, Cluster)),
-    (
-        Call::SwarmJoin,
-        6,
-        "/coffer.v1.Swarm/Join",
-        Who::Root("root of the other cluster may run anything on this machine from then on"),
-    ),
-    (Call::SwarmLeave, 7, "/coffer.v1.Swarm/Leave", Who::Socket),
-    (Call::SwarmRotateToken, 8, "/coffer.v1.Swarm/RotateToken", Who::Right(Write, Node)),
-    (Call::SwarmStatus, 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster)),
-    (Call::SwarmUpdate, 16, "/coffer.v1.Swarm/Update", SETTINGS),
-    (Call::SwarmUnlockKey, 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY),
-    (Call::SwarmUnlock, 18, "/coffer.v1.Swarm/Unlock", Who::Socket),
-    (Call::SwarmAwaitLock, 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node)),
-    (Call::NodesList, 10, "/coffer.v1.Nodes/List", Who::Right(See, Node)),
-    (Call::NodesInspect, 11, "/coffer.v1.Nodes/Inspect", Who::Right(See, Node)),
-    (Call::NodesUpdate, 12, "/coffer.v1.Nodes/Update", Who::Right(Write, Node)),
-    (Call::NodesRemove, 13, "/coffer.v1.Nodes/Remove", Who::Right(Remove, Node)),
-    (Call::NodesReenroll, 14, "/coffer.v1.Nodes/Reenroll", Who::Right(Write, Node)),
-    (Call::NodesConfirm, 52, "/coffer.v1.Nodes/Confirm", Who::Right(Write, Node)),
-    (Call::SecretsCreate, 20, "/coffer.v1.Secrets/Create", Who::Right(Write, Secret)),
-    (Call::SecretsList, 21, "/coffer.v1.Secrets/List", Who::Right(See, Secret)),
-    (Call::SecretsInspect, 22, "/coffer.v1.Secrets/Inspect", Who::Right(See, Secret)),
-    (Call::SecretsRemove, 23, "/coffer.v1.Secrets/Remove", Who::Right(Remove, Secret)),
-    (Call::SecretsRotate, 24, "/coffer.v1.Secrets/Rotate", Who::Right(Write, Secret)),
-    (Call::SecretsActivate, 25, "/coffer.v1.Secrets/Activate", Who::Right(Write, Secret)),
-    (Call::SecretsRollback, 26, "/coffer.v1.Secrets/Rollback", Who::Right(Write, Secret)),
-    (Call::SecretsDestroy, 27, "/coffer.v1.Secrets/Destroy", Who::Right(Remove, Secret)),
-    (Call::SecretsUpdate, 28, "/coffer.v1.Secrets/Update", Who::Right(Write, Secret)),
-    (Call::SecretsRead, 29, "/coffer.v1.Secrets/Read", Who::Right(Read, Secret)),
-    (Call::TokensCreate, 30, "/coffer.v1.Tokens/Create", Who::Right(Write, Node)),
-    (Call::TokensList, 31, "/coffer.v1.Tokens/List", Who::Right(See, Cluster)),
-    (Call::TokensRevoke, 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Node)),
-    (Call::CertificatesLog, 33, "/coffer.v1.Certificates/Log", Who::Right(See, Cluster)),
-    (
-        Call::CertificatesVerifyLog,
-        34,
-        "/coffer.v1.Certificates/VerifyLog",
-        Who::Right(See, Cluster),
-    ),
-    (Call::CertificatesCrl, 35, "/coffer.v1.Certificates/Crl", Who::Right(See, Cluster)),
-    (Call::RootsRotate, 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE),
-    (Call::RootsStatus, 37, "/coffer.v1.Roots/Status", Who::Right(See, Cluster)),
-    (Call::RootsWatch, 271, "/coffer.v1.Roots/Watch", Who::Right(See, Cluster)),
-    (Call::RootsAbort, 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE),
-    (Call::RootsSignBy, 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE),
-    (Call::ConfigsCreate, 40, "/coffer.v1.Configs/Create", Who::Right(Write, Config)),
-    (Call::ConfigsList, 41, "/coffer.v1.Configs/List", Who::Right(See, Config)),
-    (Call::ConfigsInspect, 42, "/coffer.v1.Configs/Inspect", Who::Right(See, Config)),
-    (Call::ConfigsRemove, 43, "/coffer.v1.Configs/Remove", Who::Right(Remove, Config)),
-    (Call::ConfigsRotate, 44, "/coffer.v1.Configs/Rotate", Who::Right(Write, Config)),
-    (Call::ConfigsActivate, 45, "/coffer.v1.Configs/Activate", Who::Right(Write, Config)),
-    (Call::ConfigsRollback, 46, "/coffer.v1.Configs/Rollback", Who::Right(Write, Config)),
-    (Call::ConfigsDestroy, 47, "/coffer.v1.Configs/Destroy", Who::Right(Remove, Config)),
-    (Call::ConfigsUpdate, 48, "/coffer.v1.Configs/Update", Who::Right(Write, Config)),
-    (Call::ServicesCreate, 60, "/coffer.v1.Services/CreateService", Who::Right(Write, Service)),
-    (Call::ServicesList, 61, "/coffer.v1.Services/ListServices", Who::Right(See, Service)),
-    (Call::ServicesInspect, 62, "/coffer.v1.Services/InspectService", Who::Right(See, Service)),
-    (Call::ServicesTasks, 63, "/coffer.v1.Services/Tasks", Who::Right(See, Service)),
-    (Call::ServicesWatch, 272, "/coffer.v1.Services/Watch", Who::Right(See, Service)),
-    (Call::ServicesRemove, 64, "/coffer.v1.Services/Remove", Who::Right(Remove, Service)),
-    (Call::ServicesLogs, 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service)),
-    (Call::ServicesUpdate, 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service)),
-    (Call::ServicesRollback, 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service)),
-    (Call::EventsWatch, 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret)),
-    (Call::AuditQuery, 90, "/coffer.v1.Audit/Query", Who::Right(Read, Audit)),
-    (Call::AuditVerify, 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit)),
-    (Call::AuditCheckpoint, 320, "/coffer.v1.Audit/Checkpoint", Who::Right(Read, Audit)),
-    (Call::BackupSave, 100, "/coffer.v1.Backup/Save", ALL_SECRETS),
-    (Call::BackupInspect, 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS),
-    (Call::BackupVerify, 102, "/coffer.v1.Backup/Verify", ALL_SECRETS),
-    (Call::BackupRestore, 103, "/coffer.v1.Backup/Restore", ALL_SECRETS),
-    (Call::BackupSchedule, 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS),
-    (Call::AccessChallenge, 110, "/coffer.v1.Access/Challenge", Who::Login),
-    (Call::AccessLogin, 111, "/coffer.v1.Access/Login", Who::Login),
-    (Call::AccessLogout, 112, "/coffer.v1.Access/Logout", Who::Known),
-    (Call::AccessWhoAmI, 113, "/coffer.v1.Access/WhoAmI", Who::Known),
-    (Call::AccessCanI, 114, "/coffer.v1.Access/CanI", Who::Known),
-    (Call::AccessWho, 115, "/coffer.v1.Access/Who", Who::Right(See, Access)),
-    (Call::AccessList, 116, "/coffer.v1.Access/List", Who::Right(See, Access)),
-    (Call::AccessGrant, 117, "/coffer.v1.Access/Grant", Who::Right(Write, Access)),
-    (Call::AccessRevoke, 118, "/coffer.v1.Access/Revoke", Who::Right(Write, Access)),
-    (Call::AccessInvite, 119, "/coffer.v1.Access/Invite", Who::Right(Write, Access)),
-    (
-        Call::AccessUpdateIdentity,
-        120,
-        "/coffer.v1.Access/UpdateIdentity",
-        Who::Right(Write, Access),
-    ),
-    (Call::AccessUpdateGroup, 121, "/coffer.v1.Access/UpdateGroup", Who::Right(Write, Access)),
-    (Call::AccessRemove, 122, "/coffer.v1.Access/Remove", Who::Right(Write, Access)),
-    (Call::AccessLoginLine, 123, "/coffer.v1.Access/LoginLine", Who::Known),
-    (Call::AccessAddLogin, 300, "/coffer.v1.Access/AddLogin", Who::Right(Write, Access)),
-    (Call::AccessSetIssuer, 301, "/coffer.v1.Access/SetIssuer", Who::Right(Write, Cluster)),
-    (Call::AccessListIssuers, 302, "/coffer.v1.Access/ListIssuers", Who::Right(See, Access)),
-    (Call::AccessRemoveIssuer, 303, "/coffer.v1.Access/RemoveIssuer", Who::Right(Write, Cluster)),
-    (Call::RaftVote, 200, "/coffer.v1.Raft/Vote", Who::Managers),
-    (Call::RaftHeartbeat, 201, "/coffer.v1.Raft/Heartbeat", Who::Managers),
-    (Call::RaftAppend, 202, "/coffer.v1.Raft/Append", Who::Managers),
-    (Call::RaftSnapshot, 203, "/coffer.v1.Raft/Snapshot", Who::Managers),
-    (Call::RaftHandOver, 204, "/coffer.v1.Raft/HandOver", Who::Managers),
-    (Call::RaftReadIndex, 205, "/coffer.v1.Raft/ReadIndex", Who::Managers),
-    (Call::RaftPropose, 206, "/coffer.v1.Raft/Propose", Who::Managers),
-    (Call::ManagersAdmit, 210, "/coffer.v1.Managers/Admit", Who::Certified),
-    (Call::ManagersKeyring, 211, "/coffer.v1.Managers/Keyring", Who::Managers),
-    (Call::ManagersKeepKeys, 212, "/coffer.v1.Managers/KeepKeys", Who::Managers),
-    (Call::ManagersHello, 213, "/coffer.v1.Managers/Hello", Who::Nodes),
-    (Call::ManagersList, 215, "/coffer.v1.Managers/List", Who::Certified),
-    (Call::ManagersLogs, 214, "/coffer.v1.Managers/Logs", Who::Managers),
-    (Call::ManagersReport, 260, "/coffer.v1.Managers/Report", Who::Nodes),
-    (Call::ManagersReadAudit, 321, "/coffer.v1.Managers/ReadAudit", Who::Managers),
-    (Call::ManagersCheckAudit, 322, "/coffer.v1.Managers/CheckAudit", Who::Managers),
-    (Call::ManagersPublishAudit, 323, "/coffer.v1.Managers/PublishAudit", Who::Managers),
-    (Call::AuditRelay, 324, "/coffer.v1.AuditRelay/Serve", Who::Nodes),
-    (Call::CaRoot, 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", Who::Anybody),
-    (Call::CaUnlockKey, 221, "/docker.swarmkit.v1.CA/GetUnlockKey", Who::Managers),
-    (Call::CaIssue, 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", Who::Anybody),
-    (Call::CaStatus, 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", Who::Anybody),
-    (Call::DispatcherSession, 230, "/docker.swarmkit.v1.Dispatcher/Session", Who::Nodes),
-    (Call::DispatcherHeartbeat, 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", Who::Nodes),
-    (
-        Call::DispatcherTaskStatus,
-        232,
-        "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus",
-        Who::Nodes,
-    ),
-    (Call::DispatcherAssignments, 233, "/docker.swarmkit.v1.Dispatcher/Assignments", Who::Nodes),
-    (Call::LogsListen, 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", Who::Nodes),
-    (Call::LogsPublish, 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", Who::Nodes),
-    (Call::RequestsCreate, 340, "/coffer.v1.Requests/Create", Who::Known),
-    (Call::RequestsList, 341, "/coffer.v1.Requests/List", Who::Known),
-    (Call::RequestsApprove, 342, "/coffer.v1.Requests/Approve", Who::Right(Write, Access)),
-    (Call::RequestsDeny, 343, "/coffer.v1.Requests/Deny", Who::Right(Write, Access)),
-    (Call::RequestsWithdraw, 344, "/coffer.v1.Requests/Withdraw", Who::Known),
-    (Call::PolicyExport, 345, "/coffer.v1.Policy/Export", Who::Right(See, Access)),
-    (Call::PolicyPlan, 346, "/coffer.v1.Policy/Plan", Who::Right(See, Access)),
-    (Call::PolicyApply, 347, "/coffer.v1.Policy/Apply", Who::Right(Write, Access)),
-    (Call::PolicyReach, 348, "/coffer.v1.Policy/Reach", Who::Right(See, Access)),
-];
+/// Makes `Call` and `CALLS` of one table. A number or a path that stands twice does not compile.
+macro_rules! calls {
+    ($($name:ident = $number:literal, $path:literal, $who:expr;)*) => {
+        /// A call that this daemon answers. The numbers stand in the audit and are never used twice.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Call { $($name,)* }
+
+        /// All calls: number, path on the wire, and who may make them.
+        pub const CALLS: &[(Call, u16, &str, Who)] = &[$((Call::$name, $number, $path, $who),)*];
+
+        #[deny(unreachable_patterns)]
+        impl Call {
+            /// The call with this path on the wire.
+            pub fn from_path(path: &str) -> Option<Self> {
+                match path { $($path => Some(Self::$name),)* _ => None }
+            }
+
+            /// The call with this number in the audit.
+            pub fn from_number(number: u16) -> Option<Self> {
+                match number { $($number => Some(Self::$name),)* _ => None }
+            }
+
+            /// The number in the audit.
+            pub fn number(self) -> u16 {
+                match self { $(Self::$name => $number,)* }
+            }
+
+            /// The path on the wire.
+            pub fn path(self) -> &'static str {
+                match self { $(Self::$name => $path,)* }
+            }
+
+            /// Who may make it.
+            pub fn who(self) -> Who {
+                match self { $(Self::$name => $who,)* }
+            }
+        }
+    };
+}
+
+calls! {
+    SwarmInit = 1, "/coffer.v1.Swarm/Init", Who::Socket;
+    SwarmInspect = 2, "/coffer.v1.Swarm/Inspect", Who::Right(See, Cluster);
+    SwarmJoinTokens = 3, "/coffer.v1.Swarm/JoinTokens", Who::Right(Write, Node);
+    SwarmRotateKeys = 4, "/coffer.v1.Swarm/RotateKeys", Who::Right(Write, Node);
+    SwarmKeyStatus = 5, "/coffer.v1.Swarm/KeyStatus", Who::Right(See, Cluster);
+    SwarmWatchKeys = 270, "/coffer.v1.Swarm/WatchKeys", Who::Right(See, Cluster);
+    SwarmJoin = 6, "/coffer.v1.Swarm/Join", OTHER_CLUSTER;
+    SwarmLeave = 7, "/coffer.v1.Swarm/Leave", Who::Socket;
+    SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", Who::Right(Write, Node);
+    SwarmStatus = 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster);
+    SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
+    SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
+    SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", Who::Socket;
+    SwarmAwaitLock = 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node);
+    NodesList = 10, "/coffer.v1.Nodes/List", Who::Right(See, Node);
+    NodesInspect = 11, "/coffer.v1.Nodes/Inspect", Who::Right(See, Node);
+    NodesUpdate = 12, "/coffer.v1.Nodes/Update", Who::Right(Write, Node);
+    NodesRemove = 13, "/coffer.v1.Nodes/Remove", Who::Right(Remove, Node);
+    NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", Who::Right(Write, Node);
+    NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", Who::Right(Write, Node);
+    SecretsCreate = 20, "/coffer.v1.Secrets/Create", Who::Right(Write, Secret);
+    SecretsList = 21, "/coffer.v1.Secrets/List", Who::Right(See, Secret);
+    SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", Who::Right(See, Secret);
+    SecretsRemove = 23, "/coffer.v1.Secrets/Remove", Who::Right(Remove, Secret);
+    SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", Who::Right(Write, Secret);
+    SecretsActivate = 25, "/coffer.v1.Secrets/Activate", Who::Right(Write, Secret);
+    SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", Who::Right(Write, Secret);
+    SecretsDestroy = 27, "/coffer.v1.Secrets/Destroy", Who::Right(Remove, Secret);
+    SecretsUpdate = 28, "/coffer.v1.Secrets/Update", Who::Right(Write, Secret);
+    SecretsRead = 29, "/coffer.v1.Secrets/Read", Who::Right(Read, Secret);
+    TokensCreate = 30, "/coffer.v1.Tokens/Create", Who::Right(Write, Node);
+    TokensList = 31, "/coffer.v1.Tokens/List", Who::Right(See, Cluster);
+    TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Node);
+    CertificatesLog = 33, "/coffer.v1.Certificates/Log", Who::Right(See, Cluster);
+    CertificatesVerifyLog = 34, "/coffer.v1.Certificates/VerifyLog", Who::Right(See, Cluster);
+    CertificatesCrl = 35, "/coffer.v1.Certificates/Crl", Who::Right(See, Cluster);
+    RootsRotate = 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE;
+    RootsStatus = 37, "/coffer.v1.Roots/Status", Who::Right(See, Cluster);
+    RootsWatch = 271, "/coffer.v1.Roots/Watch", Who::Right(See, Cluster);
+    RootsAbort = 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE;
+    RootsSignBy = 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE;
+    ConfigsCreate = 40, "/coffer.v1.Configs/Create", Who::Right(Write, Config);
+    ConfigsList = 41, "/coffer.v1.Configs/List", Who::Right(See, Config);
+    ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", Who::Right(See, Config);
+    ConfigsRemove = 43, "/coffer.v1.Configs/Remove", Who::Right(Remove, Config);
+    ConfigsRotate = 44, "/coffer.v1.Configs/Rotate", Who::Right(Write, Config);
+    ConfigsActivate = 45, "/coffer.v1.Configs/Activate", Who::Right(Write, Config);
+    ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", Who::Right(Write, Config);
+    ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", Who::Right(Remove, Config);
+    ConfigsUpdate = 48, "/coffer.v1.Configs/Update", Who::Right(Write, Config);
+    ServicesCreate = 60, "/coffer.v1.Services/CreateService", Who::Right(Write, Service);
+    ServicesList = 61, "/coffer.v1.Services/ListServices", Who::Right(See, Service);
+    ServicesInspect = 62, "/coffer.v1.Services/InspectService", Who::Right(See, Service);
+    ServicesTasks = 63, "/coffer.v1.Services/Tasks", Who::Right(See, Service);
+    ServicesWatch = 272, "/coffer.v1.Services/Watch", Who::Right(See, Service);
+    ServicesRemove = 64, "/coffer.v1.Services/Remove", Who::Right(Remove, Service);
+    ServicesLogs = 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service);
+    ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service);
+    ServicesRollback = 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service);
+    EventsWatch = 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret);
+    AuditQuery = 90, "/coffer.v1.Audit/Query", Who::Right(Read, Audit);
+    AuditVerify = 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit);
+    AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", Who::Right(Read, Audit);
+    BackupSave = 100, "/coffer.v1.Backup/Save", ALL_SECRETS;
+    BackupInspect = 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS;
+    BackupVerify = 102, "/coffer.v1.Backup/Verify", ALL_SECRETS;
+    BackupRestore = 103, "/coffer.v1.Backup/Restore", ALL_SECRETS;
+    BackupSchedule = 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS;
+    AccessChallenge = 110, "/coffer.v1.Access/Challenge", Who::Login;
+    AccessLogin = 111, "/coffer.v1.Access/Login", Who::Login;
+    AccessLogout = 112, "/coffer.v1.Access/Logout", Who::Known;
+    AccessWhoAmI = 113, "/coffer.v1.Access/WhoAmI", Who::Known;
+    AccessCanI = 114, "/coffer.v1.Access/CanI", Who::Known;
+    AccessWho = 115, "/coffer.v1.Access/Who", Who::Right(See, Access);
+    AccessList = 116, "/coffer.v1.Access/List", Who::Right(See, Access);
+    AccessGrant = 117, "/coffer.v1.Access/Grant", Who::Right(Write, Access);
+    AccessRevoke = 118, "/coffer.v1.Access/Revoke", Who::Right(Write, Access);
+    AccessInvite = 119, "/coffer.v1.Access/Invite", Who::Right(Write, Access);
+    AccessUpdateIdentity = 120, "/coffer.v1.Access/UpdateIdentity", Who::Right(Write, Access);
+    AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", Who::Right(Write, Access);
+    AccessRemove = 122, "/coffer.v1.Access/Remove", Who::Right(Write, Access);
+    AccessLoginLine = 123, "/coffer.v1.Access/LoginLine", Who::Known;
+    AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", Who::Right(Write, Access);
+    AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", Who::Right(Write, Cluster);
+    AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", Who::Right(See, Access);
+    AccessRemoveIssuer = 303, "/coffer.v1.Access/RemoveIssuer", Who::Right(Write, Cluster);
+    RaftVote = 200, "/coffer.v1.Raft/Vote", Who::Managers;
+    RaftHeartbeat = 201, "/coffer.v1.Raft/Heartbeat", Who::Managers;
+    RaftAppend = 202, "/coffer.v1.Raft/Append", Who::Managers;
+    RaftSnapshot = 203, "/coffer.v1.Raft/Snapshot", Who::Managers;
+    RaftHandOver = 204, "/coffer.v1.Raft/HandOver", Who::Managers;
+    RaftReadIndex = 205, "/coffer.v1.Raft/ReadIndex", Who::Managers;
+    RaftPropose = 206, "/coffer.v1.Raft/Propose", Who::Managers;
+    ManagersAdmit = 210, "/coffer.v1.Managers/Admit", Who::Certified;
+    ManagersKeyring = 211, "/coffer.v1.Managers/Keyring", Who::Managers;
+    ManagersKeepKeys = 212, "/coffer.v1.Managers/KeepKeys", Who::Managers;
+    ManagersHello = 213, "/coffer.v1.Managers/Hello", Who::Nodes;
+    ManagersList = 215, "/coffer.v1.Managers/List", Who::Certified;
+    ManagersLogs = 214, "/coffer.v1.Managers/Logs", Who::Managers;
+    ManagersReport = 260, "/coffer.v1.Managers/Report", Who::Nodes;
+    ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", Who::Managers;
+    ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", Who::Managers;
+    ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", Who::Managers;
+    AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", Who::Nodes;
+    CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", Who::Anybody;
+    CaUnlockKey = 221, "/docker.swarmkit.v1.CA/GetUnlockKey", Who::Managers;
+    CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", Who::Anybody;
+    CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", Who::Anybody;
+    DispatcherSession = 230, "/docker.swarmkit.v1.Dispatcher/Session", Who::Nodes;
+    DispatcherHeartbeat = 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", Who::Nodes;
+    DispatcherTaskStatus = 232, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", Who::Nodes;
+    DispatcherAssignments = 233, "/docker.swarmkit.v1.Dispatcher/Assignments", Who::Nodes;
+    LogsListen = 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", Who::Nodes;
+    LogsPublish = 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", Who::Nodes;
+    RequestsCreate = 340, "/coffer.v1.Requests/Create", Who::Known;
+    RequestsList = 341, "/coffer.v1.Requests/List", Who::Known;
+    RequestsApprove = 342, "/coffer.v1.Requests/Approve", Who::Right(Write, Access);
+    RequestsDeny = 343, "/coffer.v1.Requests/Deny", Who::Right(Write, Access);
+    RequestsWithdraw = 344, "/coffer.v1.Requests/Withdraw", Who::Known;
+    PolicyExport = 345, "/coffer.v1.Policy/Export", Who::Right(See, Access);
+    PolicyPlan = 346, "/coffer.v1.Policy/Plan", Who::Right(See, Access);
+    PolicyApply = 347, "/coffer.v1.Policy/Apply", Who::Right(Write, Access);
+    PolicyReach = 348, "/coffer.v1.Policy/Reach", Who::Right(See, Access);
+}
 
 /// Calls of older versions, which nobody answers any more. Their numbers stand in old audit records.
 const RETIRED: &[(u16, &str)] = &[
@@ -346,31 +239,6 @@ impl Call {
     pub fn path_of_number(number: u16) -> Option<&'static str> {
         let retired = || RETIRED.iter().find(|(known, _)| *known == number).map(|(_, path)| *path);
         Self::from_number(number).map(Self::path).or_else(retired)
-    }
-
-    /// The call with this path on the wire.
-    pub fn from_path(path: &str) -> Option<Self> {
-        CALLS.iter().find(|(_, _, known, _)| *known == path).map(|(call, ..)| *call)
-    }
-
-    /// The call with this number in the audit.
-    pub fn from_number(number: u16) -> Option<Self> {
-        CALLS.iter().find(|(_, known, ..)| *known == number).map(|(call, ..)| *call)
-    }
-
-    /// The number in the audit.
-    pub fn number(self) -> u16 {
-        CALLS.iter().find(|(call, ..)| *call == self).map_or(0, |(_, number, ..)| *number)
-    }
-
-    /// Who may make it.
-    pub fn who(self) -> Option<Who> {
-        CALLS.iter().find(|(call, ..)| *call == self).map(|(.., who)| *who)
-    }
-
-    /// The path on the wire.
-    pub fn path(self) -> &'static str {
-        CALLS.iter().find(|(call, ..)| *call == self).map_or("", |(_, _, path, _)| path)
     }
 }
 
@@ -391,10 +259,10 @@ impl Caller {
     }
 }
 
-/// Whether this kind of caller may make this call at all: people need their rights besides. Without an entry in the table nobody may.
+/// Whether this kind of caller may make this call at all: people need their rights besides.
 pub fn may(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
-    call.who().is_some_and(|who| match who {
+    match call.who() {
         Who::Root(_) => caller.owns_daemon(),
         Who::Socket => is_operator,
         Who::Admin(_) | Who::Right(..) | Who::Known => is_operator || caller == Caller::Remote,
@@ -403,7 +271,7 @@ pub fn may(caller: Caller, call: Call) -> bool {
         Who::Nodes => matches!(caller, Caller::Manager | Caller::Worker),
         Who::Certified => matches!(caller, Caller::Manager | Caller::Worker | Caller::Certified),
         Who::Anybody => !(is_operator || caller == Caller::Remote),
-    })
+    }
 }
 
 #[cfg(test)]
