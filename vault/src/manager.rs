@@ -405,9 +405,15 @@ impl Manager {
 
     /// A view that reflects everything acknowledged before this call.
     pub async fn read(&self) -> Result<View, CallError> {
-        let read = self.consensus.read().await;
-        self.meters.read(&read);
-        Ok(read?)
+        self.catch_up().await?;
+        Ok(self.consensus.view())
+    }
+
+    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    pub async fn catch_up(&self) -> Result<u64, CallError> {
+        let index = self.consensus.catch_up().await;
+        self.meters.read(&index);
+        Ok(index?)
     }
 
     /// A view as new as somebody needs it.
@@ -443,7 +449,7 @@ impl Manager {
     /// Whether a change would be taken now: there is room on the disk, and a leader.
     pub async fn require_writable(&self) -> Result<(), CallError> {
         self.require_room()?;
-        self.read().await.map(drop)
+        self.catch_up().await.map(drop)
     }
 
     async fn act_uncounted(
@@ -473,14 +479,24 @@ impl Manager {
         state.rights(context.actor.as_ref(), self.now())
     }
 
+    /// What somebody may do, as this manager knows it now.
+    pub fn rights_now(&self, actor: Option<&Actor>) -> Rights {
+        let now = self.now();
+        self.consensus.with_state(|state| state.rights(actor, now))
+    }
+
     /// Refuses an action for which a right is missing, before anything has happened. It is judged again where it is applied.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
-        let judge = |state: &State| state.judge(&self.rights(state, context), action, self.now());
-        if context.actor.is_none() || self.consensus.with_state(judge).is_ok() {
+        let judge = || {
+            let (actor, now) = (context.actor.as_ref(), self.now());
+            self.consensus.with_state(|state| state.judge(&state.rights(actor, now), action, now))
+        };
+        if context.actor.is_none() || judge().is_ok() {
             return Ok(());
         }
         // The right may have been given a moment ago, on another manager.
-        Ok(judge(&Box::pin(self.read()).await?.state)?)
+        Box::pin(self.catch_up()).await?;
+        Ok(judge()?)
     }
 
     /// The same, where the caller named the objects.

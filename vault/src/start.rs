@@ -139,7 +139,11 @@ fn run(args: Args) -> Result<(), StartError> {
     // the steps to and fro.
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(cpus.div_ceil(2)).enable_all().build();
+    // By tokio's own setting, tests on a small machine get the threads of a large one.
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        runtime.worker_threads(cpus.div_ceil(2));
+    }
+    let runtime = runtime.enable_all().build();
     let runtime =
         runtime.map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
     runtime.block_on(serve(args, is_root))

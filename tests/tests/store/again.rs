@@ -1,7 +1,11 @@
 //! Calls that are sent again because their answer was lost, and calls that come together.
 
+use std::time::Duration;
+
 use prost::Message;
-use tests::messages::{NewVersion, RotateValuesRequest, RotateValuesResponse};
+use tests::messages::{
+    CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
+};
 use tests::{Node, Wire};
 
 use super::{pair, versions_of};
@@ -60,5 +64,29 @@ fn rotations_that_come_together_all_succeed() {
         let last = first + u32::try_from(TOGETHER).unwrap();
         assert_eq!(numbers, (first..last).collect::<Vec<_>>());
     }
+    daemon.end();
+}
+
+#[test]
+fn a_manager_with_many_cores_answers_calls_that_come_together() {
+    let Some(node) = Node::for_test() else { return };
+    let node = node.with_environment(vec![("TOKIO_WORKER_THREADS".into(), "8".into())]);
+    let daemon = node.start_cluster();
+    let create_many = |client: usize| {
+        let wire = Wire::of(&node);
+        for number in 0..100 {
+            let spec = ValueSpec { name: format!("s-{client}-{number}"), ..Default::default() };
+            let values = vec![NewValue { spec: Some(spec), value: vec![1], version_limit: 0 }];
+            let request = CreateValuesRequest { values, request_id: Vec::new() };
+            let path = "/coffer.v1.Secrets/Create";
+            let answer = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
+            answer.expect("the manager does not hang").expect("it is made");
+        }
+    };
+    std::thread::scope(|scope| {
+        for client in 0..16 {
+            scope.spawn(move || create_many(client));
+        }
+    });
     daemon.end();
 }

@@ -40,8 +40,7 @@ pub(super) async fn admit(
     call: Call,
     freshness: Freshness,
 ) -> Result<Admission, Status> {
-    let who = call.who();
-    let is_remote = actor.caller == Some(Caller::Remote);
+    let (who, is_remote) = (call.who(), actor.caller == Some(Caller::Remote));
     let manager = match (daemon.manager(), who) {
         (_, Who::Socket | Who::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
@@ -49,13 +48,13 @@ pub(super) async fn admit(
         (Err(_), _) if !is_remote && is_of_this_node(call) => return Ok(Admission::default()),
         (Err(error), _) => return Err(error.into()),
     };
-    let judged = |state: &State, newest| {
-        let rights = state.rights(Some(actor), manager.now());
+    let judged = |newest| {
+        let rights = manager.rights_now(Some(actor));
         Admission { refused: require(&rights, who).or_status().err(), rights, newest }
     };
     // These read nothing, and are judged where they are applied.
     if matches!(call, Call::SecretsCreate | Call::ConfigsCreate) {
-        let quick = manager.consensus().with_state(|state| judged(state, None));
+        let quick = judged(None);
         if quick.refused.is_none() {
             return Ok(quick);
         }
@@ -63,14 +62,13 @@ pub(super) async fn admit(
     let answers_alone = call == Call::SwarmStatus
         || !is_remote && (freshness != Freshness::Newest || is_of_this_node(call));
     let newest = if answers_alone {
-        timeout(MAJORITY_PATIENCE, manager.consensus().read()).await.ok().and_then(Result::ok)
+        // Boxed, as it is rare: the future of every call would have room for it.
+        let waited = Box::pin(timeout(MAJORITY_PATIENCE, manager.consensus().catch_up())).await;
+        waited.ok().and_then(Result::ok)
     } else {
-        Some(manager.read().await?)
+        Some(manager.catch_up().await?)
     };
-    Ok(match newest {
-        Some(view) => judged(&view.state, Some(view.applied_index())),
-        None => manager.consensus().with_state(|state| judged(state, None)),
-    })
+    Ok(judged(newest))
 }
 
 /// What a worker and a locked manager answer, too.
@@ -126,7 +124,7 @@ impl Reader {
 
     /// As this manager knows them now.
     pub(super) fn rights(&self) -> Rights {
-        self.manager.consensus().with_state(|state| self.rights_in(state))
+        self.rights_in(&self.manager.consensus().view().state)
     }
 
     /// Ends a stream with the refusal once its reader has lost the right to it.

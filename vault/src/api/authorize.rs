@@ -234,9 +234,7 @@ impl Visit {
         }
         // A call that was refused before any right was looked at has an author all the same.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
-        let actor = Some(&self.admitted.actor);
-        let looked_up =
-            manager.map(|one| one.consensus().with_state(|state| state.rights(actor, one.now())));
+        let looked_up = manager.map(|one| one.rights_now(Some(&self.admitted.actor)));
         let rights = looked_up.as_ref().unwrap_or(&self.rights);
         let right =
             self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);

@@ -37,14 +37,15 @@ impl Manager {
         actor: Option<&Actor>,
         action: &Action,
     ) -> Result<Option<Counted<'_>>, NoRoom> {
-        let view = self.consensus.view();
-        let own = view.state.growth(action);
-        if own == Growth::default() {
-            return Ok(None);
-        }
-        let all = self.under_way.change(|all| all.with(own));
-        let counted = Counted { all: &self.under_way, own };
-        view.state.refuse_without_room(actor, (own, all), self.memory_budget)?;
-        Ok(Some(counted))
+        self.consensus.with_state(|state| {
+            let own = state.growth(action);
+            if own == Growth::default() {
+                return Ok(None);
+            }
+            let all = self.under_way.change(|all| all.with(own));
+            let counted = Counted { all: &self.under_way, own };
+            state.refuse_without_room(actor, (own, all), self.memory_budget)?;
+            Ok(Some(counted))
+        })
     }
 }

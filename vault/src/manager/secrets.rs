@@ -70,7 +70,7 @@ impl Manager {
 
     fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Vec<NewObject> {
         let ring = self.keys.ring();
-        let key = ring.in_use(self.consensus.view().state.key_in_use());
+        let key = ring.in_use(self.consensus.with_state(State::key_in_use));
         // Drawn with one call of the kernel.
         let mut drawn = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(drawn.as_flattened_mut());

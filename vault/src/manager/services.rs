@@ -34,7 +34,7 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         refuse_endless_job(&service, &spec)?;
         // Only for those who may read its specification.
-        if self.consensus.with_state(|state| self.rights(state, &context)).may(
+        if self.rights_now(context.actor.as_ref()).may(
             Verb::Read,
             Kind::Service,
             service.spec.name.as_str(),

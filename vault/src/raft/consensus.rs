@@ -1,5 +1,6 @@
 //! The handle on consensus: propose a command, read a view that is no older than the question.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
@@ -252,12 +253,19 @@ impl Consensus {
 
     /// Has a command committed and applied, by the leader wherever it is. Returns its index and what came
     /// of it.
-    pub async fn propose(&self, mut command: Command) -> Result<(u64, Outcome), ProposeError> {
+    pub fn propose(
+        &self,
+        mut command: Command,
+    ) -> impl Future<Output = Result<(u64, Outcome), ProposeError>> {
         if command.request.is_none() && self.has_peers() {
             // Asked again after a leader was lost, it must not be done twice.
             command.request = Some(RequestId(entropy::random()));
         }
-        let command = Arc::new(command);
+        // Not in the future, which is copied and wiped for each change.
+        self.propose_shared(Arc::new(command))
+    }
+
+    async fn propose_shared(&self, command: Arc<Command>) -> Result<(u64, Outcome), ProposeError> {
         // What is already under way waits; nothing more queues up behind it. A follower's disk is not in the
         // way of what the leader takes.
         if let DiskState::Hangs { since } = self.disk.state()
@@ -297,7 +305,7 @@ impl Consensus {
         let mut metrics = self.raft.server_metrics();
         let leader = metrics.borrow_watched().current_leader;
         let changed = metrics.wait_until(|now| now.current_leader != leader);
-        timeout(RETRY, changed).await.ok();
+        Box::pin(timeout(RETRY, changed)).await.ok();
     }
 
     async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), TryError> {
@@ -320,7 +328,8 @@ impl Consensus {
             return Err(TryError::Unknown);
         };
         let Some(command) = again else { return Err(TryError::NotTaken) };
-        match self.peers.propose(id, &member, &command).await {
+        // Boxed: a call to another node is some kilobytes of future, which the leader's own proposals would carry, too.
+        match Box::pin(self.peers.propose(id, &member, &command)).await {
             Ok(done) => Ok(done),
             Err(ForwardError::NotTaken) => Err(TryError::NotTaken),
             Err(ForwardError::Unknown) => Err(TryError::Unknown),
@@ -372,10 +381,16 @@ impl Consensus {
 
     /// A view that reflects everything acknowledged before this call, by whichever manager.
     pub async fn read(&self) -> Result<View, ProposeError> {
+        self.catch_up().await?;
+        Ok(self.view())
+    }
+
+    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    pub async fn catch_up(&self) -> Result<u64, ProposeError> {
         let deadline = end();
         loop {
-            match timeout_at(deadline, self.read_once()).await {
-                Ok(Ok(view)) => return Ok(view),
+            match timeout_at(deadline, self.catch_up_once()).await {
+                Ok(Ok(())) => return Ok(self.applied_index()),
                 Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
                 Ok(Err(_)) if Instant::now() + RETRY < deadline => self.pause().await,
                 Ok(Err(_)) | Err(_) => return Err(self.unanswered()),
@@ -385,39 +400,44 @@ impl Consensus {
 
     /// A view as new as somebody needs it.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, ProposeError> {
-        let wanted = match freshness {
+        match freshness {
             Freshness::Newest => return self.read().await,
-            Freshness::Own => return Ok(self.view()),
-            Freshness::AtLeast(index) => index,
-        };
-        let mut applied = self.raft.watch_apply_progress();
-        let reached = applied.wait_until(|id| id.is_some_and(|id| id.index() >= wanted));
-        match timeout_at(end(), reached).await {
-            Ok(Ok(_)) => Ok(self.view()),
-            Ok(Err(_)) => Err(ProposeError::Stopped),
-            Err(_) => Err(ProposeError::Behind { index: self.view().state.index(), wanted }),
+            Freshness::AtLeast(wanted) if wanted > self.applied_index() => {
+                let reached = Box::pin(timeout_at(end(), self.reach(wanted))).await;
+                let behind = |_| ProposeError::Behind { index: self.view().state.index(), wanted };
+                reached.map_err(behind)?.map_err(|Ended| ProposeError::Stopped)?;
+            }
+            Freshness::AtLeast(_) | Freshness::Own => {}
         }
+        Ok(self.view())
     }
 
-    async fn read_once(&self) -> Result<View, TryError> {
+    async fn catch_up_once(&self) -> Result<(), TryError> {
         #[cfg(debug_assertions)]
         if planted::on(if self.standing().is_leader {
             Bug::StaleReadByOldLeader
         } else {
             Bug::StaleReadByFollower
         }) {
-            return Ok(self.view());
+            return Ok(());
         }
-        let index = match self.reads.distance().await {
-            Distance::Here => return Ok(self.view()),
-            Distance::Index(index) => index,
-            Distance::Unknown => return Err(TryError::NotTaken),
-            Distance::Stopped => return Err(TryError::Stopped),
-        };
+        match self.reads.distance().await {
+            Distance::Here => Ok(()),
+            Distance::Index(index) => self.reach(index).await.map_err(|Ended| TryError::Stopped),
+            Distance::Unknown => Err(TryError::NotTaken),
+            Distance::Stopped => Err(TryError::Stopped),
+        }
+    }
+
+    /// Returns once the entry with this index is applied here.
+    async fn reach(&self, index: u64) -> Result<(), Ended> {
         let mut applied = self.raft.watch_apply_progress();
         let reached = applied.wait_until(|id| id.is_some_and(|id| id.index() >= index)).await;
-        reached.map_err(|_| TryError::Stopped)?;
-        Ok(self.view())
+        reached.map(drop).map_err(|_| Ended)
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.look(View::applied_index)
     }
 
     /// How Raft stands, as this manager sees it.
@@ -482,17 +502,28 @@ impl Consensus {
 
     /// The newest view on this manager, however old it is.
     pub fn view(&self) -> View {
-        self.views.borrow().clone()
+        self.look(View::clone)
     }
 
     /// The feature level, as of the newest view.
     pub fn level(&self) -> Level {
-        self.views.borrow().state.level()
+        self.with_state(State::level)
     }
 
     /// A short look at the newest state here, without a copy of it. Nothing is applied meanwhile.
+    ///
+    /// `look` must not ask consensus anything, not even the time: it would wait behind an entry that waits for it.
     pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.views.borrow().state)
+        self.look(|view| look(&view.state))
+    }
+
+    /// A look within a look hangs only if another thread applies an entry just then. So tests refuse it always.
+    fn look<T>(&self, look: impl FnOnce(&View) -> T) -> T {
+        thread_local!(static IS_LOOKING: Cell<bool> = const { Cell::new(false) });
+        debug_assert!(!IS_LOOKING.replace(true), "the state is not locked twice by one thread");
+        let seen = look(&self.views.borrow());
+        debug_assert!(IS_LOOKING.replace(false));
+        seen
     }
 
     /// The time now, as a command is stamped with it.
@@ -502,7 +533,7 @@ impl Consensus {
 
     /// The latest stamp that was applied here.
     pub fn clock(&self) -> Timestamp {
-        self.views.borrow().state.clock()
+        self.with_state(State::clock)
     }
 
     /// Told of every view in which there is something else to run, or something else to read for what

@@ -312,7 +312,7 @@ pub(in crate::api) async fn would_change<T: Default>(
     roots: Option<&str>,
 ) -> Result<Response<T>, Status> {
     manager.require_writable().await?;
-    let rights = manager.consensus().with_state(|state| manager.rights(state, context));
+    let rights = manager.rights_now(context.actor.as_ref());
     let is_root = rights.may(Verb::Write, Kind::Cluster, "");
     match roots.filter(|_| !is_root) {
         Some(what) => {
