@@ -217,7 +217,18 @@ impl Impostor {
         })
     }
 
-    /// The same for a call with an answer for each message: gives those that came before the call ended.
+    /// Sends one message, and gives the first answer of a call that may never end.
+    pub fn first_answer(&self, to: &Node, path: &str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
+        let mut request = Request::new(message);
+        put(&mut request, &self.envelope(to));
+        self.bounded(async {
+            let mut grpc = ready(self.channel(to).await?).await?;
+            let mut answers = grpc.server_streaming(request, way(path), Bytes).await?.into_inner();
+            answers.message().await?.ok_or_else(|| Status::internal("it ended without an answer"))
+        })
+    }
+
+    /// Sends several messages with a call that has an answer for each: gives those that came before the call ended.
     pub fn exchange(
         &self,
         to: &Node,

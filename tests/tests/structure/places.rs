@@ -27,7 +27,7 @@ const EDGES: &[&str] = &[
     "ctl/tests/",
     "tests/bench/",
     "tests/fuzz/",
-    "tests/tests/access/calls.rs",
+    "tests/tests/system/access/calls.rs",
 ];
 
 /// The folders of `vault/src`, and files beside them. What stands in one imports what stands further down, and nothing above.

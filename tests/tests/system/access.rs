@@ -1,0 +1,11 @@
+//! People and pipelines with rights: they log in from other machines, with `coffer` and with Docker's client.
+
+mod calls;
+mod issuer;
+mod lasting;
+mod login;
+mod oidc;
+mod people;
+mod pipelines;
+mod policy;
+mod story;

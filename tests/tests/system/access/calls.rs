@@ -1,0 +1,400 @@
+//! Calls that are made by hand, as no client of ours makes them: by strangers, by each role, and across a revocation.
+
+use std::error::Error as _;
+use std::fs;
+use std::os::unix::net::UnixListener;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use proto::v1;
+use tests::wire::{field, number};
+use tests::{Node, Wire, cluster, wait_for, wait_until};
+use tonic::{Code, Status};
+use vault_core::access::{CALLS, Kind, Role, Verb, Who};
+
+use crate::access::issuer::Issuer;
+use crate::access::people::{Person, api_addr, as_root, refused, serving, serving_nodes, words};
+
+impl Person {
+    /// A connection by this person's session, to any manager.
+    fn wire(&self, node: &Node) -> Wire {
+        let file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
+        Wire::remote(&api_addr(node), &file("ca.pem"), &file("cert.pem"), &file("key.pem"))
+    }
+
+    /// Signs for the key of a certificate.
+    fn login(&self, asked: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
+        let der = pki::pem::pem_to_der(certificate).unwrap().remove(0);
+        let key = pki::client::ClientCertificate::read(&der).unwrap().key;
+        let mut signing = self.command("ssh-keygen".as_ref());
+        signing
+            .args(["-q", "-Y", "sign", "-n", pki::login::SSH_NAMESPACE, "-f"])
+            .arg(self.ssh_key());
+        let signed = tests::Run::of(
+            &mut signing,
+            &pki::login::message(&asked.cluster_id, &asked.challenge, &key),
+        );
+        v1::LoginRequest {
+            challenge: asked.challenge.clone(),
+            ssh_signature: signed.stdout,
+            ..v1::LoginRequest::default()
+        }
+    }
+}
+
+/// A connection by a key that nobody knows.
+fn stranger(node: &Node, believing: &Person) -> Wire {
+    let own = rcgen::generate_simple_self_signed([]).unwrap();
+    let ca = fs::read_to_string(believing.session_folder().join("ca.pem")).unwrap();
+    Wire::remote(&api_addr(node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem())
+}
+
+/// The daemon's own answer: a stranger's connection is closed after a few seconds, and then made again.
+fn answer(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
+    wait_for("the daemon answers", || {
+        Some(wire.call(path, message.to_vec()))
+            .filter(|said| !said.as_ref().is_err_and(|no| no.source().is_some()))
+    })
+}
+
+fn ask<T: Message + Default>(wire: &Wire, call: &str, request: impl Message) -> Result<T, Status> {
+    let said = wire.call(&format!("/coffer.v1.{call}"), request.encode_to_vec())?;
+    Ok(T::decode(said.as_slice()).unwrap())
+}
+
+/// No message: a call that passes the gate fails when it is read, and nothing is done.
+const BROKEN: &[u8] = &[0xff];
+
+#[test]
+fn every_call_needs_a_login_and_its_right() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let person = Person::new("pat").invited(&node, "");
+    let (known, unknown) = (person.wire(&node), stranger(&node, &person));
+    for (_, _, path, who) in CALLS {
+        let expected = match who {
+            Who::Login => Code::Internal,
+            Who::Admin(_) | Who::Right(..) | Who::Known => Code::Unauthenticated,
+            _ => Code::PermissionDenied,
+        };
+        assert_eq!(answer(&unknown, path, BROKEN).unwrap_err().code(), expected, "{path}");
+    }
+    for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
+        as_root(&node, &format!("access grant pat {role} {names}"));
+        let has = |verb, kind: Kind| {
+            role.has(verb, kind) && (kind.has_names() || verb == Verb::See || names == "*")
+        };
+        for (_, _, path, who) in CALLS {
+            let passes = match *who {
+                Who::Login | Who::Known => true,
+                Who::Right(verb, kind) => has(verb, kind),
+                Who::Admin(_) => has(Verb::Write, Kind::Cluster),
+                _ => false,
+            };
+            let expected = if passes { Code::Internal } else { Code::PermissionDenied };
+            assert_eq!(known.code(path, BROKEN.to_vec()), expected, "{role} over {names}: {path}");
+        }
+        as_root(&node, &format!("access revoke pat {role} {names}"));
+    }
+}
+
+#[test]
+fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "--role admin --names *");
+    let own = alice.wire(&node);
+    let asked: v1::ChallengeResponse =
+        ask(&own, "Access/Challenge", v1::ChallengeRequest::default()).unwrap();
+    let certificate = fs::read_to_string(alice.session_folder().join("cert.pem")).unwrap();
+    let ssh_signature = alice.login(&asked, &certificate).ssh_signature;
+
+    let thief = stranger(&node, &alice);
+    let theirs = answer(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    for challenge in
+        [asked.challenge, v1::ChallengeResponse::decode(theirs.as_slice()).unwrap().challenge]
+    {
+        let login = v1::LoginRequest {
+            challenge,
+            ssh_signature: ssh_signature.clone(),
+            ..v1::LoginRequest::default()
+        };
+        let refused =
+            answer(&thief, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    }
+    let line = as_root(&node, "access login-line");
+    refused(Person::new("mallory").coffer(&format!("login {line}")), "is not known here");
+    let logins = wait_for("the refusals are in the audit", || {
+        let all =
+            node.coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"]).said();
+        all.contains("is not known here").then_some(all)
+    });
+    let remote = as_root(&node, "audit --call login --format {{.Address}}");
+    assert!(remote.lines().all(|address| address.starts_with("127.")), "{remote}");
+    let logged =
+        logins.lines().filter(|line| line.contains("Access/Login ") && !line.contains("Login 0 "));
+    assert_eq!(logged.count(), 1, "{logins}");
+}
+
+#[test]
+fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
+    let Some(nodes) = serving_nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let dev = Person::new("dev").invited(&nodes[0], "--role reader --names other");
+    nodes[0].secret("shop-db", b"value");
+    nodes[0].service("shop-web", &[], "echo here; sleep 1000");
+    nodes[0].logs_with("shop-web", "here");
+    let (root, wires) = (Wire::of(&nodes[0]), nodes.each_ref().map(|node| dev.wire(node)));
+    let binding = v1::Binding {
+        subject: "dev".into(),
+        role: "developer".into(),
+        names: "shop-*".into(),
+        until: 0,
+    };
+    let change = |call: &str| root.call(call, field(1, &binding.encode_to_vec())).unwrap();
+    // By connections that stay open, and without a pause.
+    for _ in 0..10 {
+        for (call, expected) in [("Grant", Code::Ok), ("Revoke", Code::NotFound)] {
+            change(&format!("/coffer.v1.Access/{call}"));
+            for wire in wires.iter().rev() {
+                assert_eq!(wire.code("/coffer.v1.Secrets/Inspect", field(1, b"shop-db")), expected);
+                assert_eq!(
+                    wire.code("/coffer.v1.Secrets/Read", field(1, &field(1, b"shop-db"))),
+                    expected
+                );
+            }
+        }
+    }
+    // The best of a few: a busy machine may hold any one of them up.
+    let is_prompt = (0..5).any(|_| {
+        change("/coffer.v1.Access/Grant");
+        let mut logs = wires[1]
+            .stream("/coffer.v1.Services/Logs", [field(1, b"shop-web"), number(2, 1)].concat())
+            .unwrap();
+        assert!(logs.message().unwrap().is_some());
+        change("/coffer.v1.Access/Revoke");
+        let revoked = Instant::now();
+        assert_eq!(logs.message().unwrap_err().code(), Code::NotFound, "it is hidden now");
+        revoked.elapsed() < Duration::from_secs(1)
+    });
+    assert!(is_prompt, "a stream ends within a second");
+}
+
+#[test]
+fn what_is_shown_has_no_value_length_command_or_name_that_is_not_for_its_reader() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let wire = Person::new("aude").invited(&node, "--role auditor --names shop-*").wire(&node);
+    node.secret("shop-db", b"value");
+    node.secret("bank-db", b"value");
+    node.coffer_reading(&["config", "create", "shop-conf", "-"], b"tell-tale").said();
+    node.service("shop-web", &["shop-db", "bank-db"], "echo tell-tale; sleep 1000");
+    node.service("bank-web", &["shop-db"], "echo here; sleep 1000");
+    node.logs_with("bank-web", "here");
+    let limits = [0, 1, u64::from(u32::MAX)].map(|limit| number(1, limit));
+    let lists = ["Secrets/List", "Configs/List", "Services/ListServices"].into_iter();
+    let lists = lists.flat_map(|call| limits.clone().map(|limit| (call, limit)));
+    let others = [
+        ("Secrets/Inspect", field(1, b"shop-db")),
+        ("Configs/Inspect", field(1, b"shop-conf")),
+        ("Services/InspectService", field(1, b"shop-web")),
+        ("Services/Tasks", Vec::new()),
+        ("Services/Tasks", field(2, b"self")),
+    ];
+    let mut shown: Vec<_> = lists
+        .chain(others)
+        .map(|(call, message)| (call, wire.call(&format!("/coffer.v1.{call}"), message).unwrap()))
+        .collect();
+    let mut events =
+        wire.stream("/coffer.v1.Events/Watch", [number(1, 0), number(2, 1)].concat()).unwrap();
+    shown.push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
+    for (call, bytes) in shown {
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(
+            text.contains("shop-") && !text.contains("bank-") && !text.contains("tell-tale"),
+            "{call}: {text}"
+        );
+    }
+    let inspected: v1::InspectValueResponse =
+        ask(&wire, "Secrets/Inspect", v1::InspectValueRequest { reference: "shop-db".into() })
+            .unwrap();
+    assert_eq!(inspected.value.unwrap().versions[0].size, 0);
+    let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+    assert_eq!((status.secrets, status.services, status.memory_used), (1, 1, 1 << 20));
+}
+
+#[test]
+fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
+    let Some([node]) = serving_nodes() else { return };
+    let plugins = node.scratch().path("plugins");
+    fs::create_dir(&plugins).unwrap();
+    let plugin = UnixListener::bind(plugins.join("safe.sock")).unwrap();
+    plugin.set_nonblocking(true).unwrap();
+    let environment = [
+        ("COFFERD_PLUGIN_DIR", plugins.display().to_string()),
+        ("COFFERD_API_ADDR", api_addr(&node)),
+    ];
+    let node =
+        node.with_environment(environment.map(|(name, value)| (name.to_owned(), value)).into());
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    as_root(&node, "access grant dev deployer bank-*");
+    node.secret("bank-db", b"guess");
+    refused(
+        dev.coffer("secret create --driver safe shop-db"),
+        "may not choose what a plugin is asked",
+    );
+    assert!(plugin.accept().is_err(), "the plugin was asked");
+    let wire = dev.wire(&node);
+    for guess in [&b"guess"[..], b"wrong"] {
+        let rotate = [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
+        assert_eq!(wire.code("/coffer.v1.Secrets/Rotate", rotate.concat()), Code::PermissionDenied);
+        let update =
+            [field(1, b"bank-db"), field(5, &[field(1, b"bank-db"), field(2, guess)].concat())];
+        assert_eq!(wire.code("/coffer.v1.Secrets/Update", update.concat()), Code::PermissionDenied);
+    }
+    wait_until("the audit has the missing right", || {
+        as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
+            .contains("dev:dev may not write secret/bank-db\n")
+    });
+}
+
+#[test]
+fn wrong_guesses_of_a_value_are_counted_and_slowed_and_rotations_are_not() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    node.secret("shop-db", b"value");
+    let wire = dev.wire(&node);
+    let update = |guess: &[u8]| {
+        let same = [field(1, b"shop-db"), field(2, guess)].concat();
+        wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &same)].concat())
+    };
+    // With an index that it never had, a miss changes nothing.
+    let rotate = |guess: &[u8], expected| {
+        let version = [field(1, b"shop-db"), field(2, guess), number(3, expected)].concat();
+        wire.code("/coffer.v1.Secrets/Rotate", [field(1, &version), number(6, 1)].concat())
+    };
+    assert_eq!([update(b"value"), rotate(b"value", 1), rotate(b"next", 0)], [Code::Ok; 3]);
+    assert!(dev.coffer("whoami").said().contains("1000 of 1000 wrong guesses of a value left"));
+    let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
+    let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
+    assert!((1_000..1_100).contains(&answered), "{answered}");
+    // One of them may meet the guess that comes every ten seconds.
+    let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
+    assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
+    node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").said();
+}
+
+#[test]
+fn whoever_waits_for_a_service_makes_one_call_that_ends_with_the_right() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").said();
+    let wire = dev.wire(&node);
+    let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
+    assert_eq!(status.services, 1);
+    let calls = wait_for("the last call is in the audit", || {
+        let calls = as_root(&node, "audit tail --format {{.Identity}}:{{.Call}}");
+        calls.contains("dev:/coffer.v1.Swarm/Status").then_some(calls)
+    });
+    assert!(calls.matches("dev:/coffer.v1.Services/").count() <= 3, "{calls}");
+    assert!(!calls.contains("Services/Tasks"), "{calls}");
+
+    let mut changes = wire.stream("/coffer.v1.Services/Watch", field(1, b"shop-web")).unwrap();
+    let mut wanted = || {
+        let both = v1::ServiceAndTasks::decode(changes.message()?.unwrap().as_slice()).unwrap();
+        Ok::<_, Status>(both.service.unwrap().desired_tasks)
+    };
+    assert_eq!(wanted().unwrap(), 1);
+    as_root(&node, "service scale -d shop-web=0");
+    while wanted().unwrap() != 0 {}
+    as_root(&node, "access revoke dev developer shop-*");
+    let ended = std::iter::repeat_with(wanted).find_map(Result::err).unwrap();
+    assert_eq!(ended.code(), Code::PermissionDenied);
+}
+
+#[test]
+fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "");
+    let own = rcgen::generate_simple_self_signed([]).unwrap();
+    let ca = fs::read_to_string(alice.session_folder().join("ca.pem")).unwrap();
+    let connect =
+        || Wire::remote(&api_addr(&node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem());
+    let wire = connect();
+    let asked = answer(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let login =
+        alice.login(&v1::ChallengeResponse::decode(asked.as_slice()).unwrap(), &own.cert.pem());
+    let (connected, wire) = (Instant::now(), connect());
+    answer(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
+    let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
+    // Later it is a new connection.
+    assert!(
+        code == Code::Unauthenticated || connected.elapsed() > Duration::from_secs(4),
+        "{code}"
+    );
+    assert_eq!(connect().code("/coffer.v1.Access/WhoAmI", Vec::new()), Code::Ok);
+}
+
+#[test]
+fn nobody_gets_or_plants_the_answer_of_another_caller_and_reads_are_no_changes() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
+    let create = |name: &[u8]| {
+        [field(1, &[field(1, &field(1, name)), field(2, b"x")].concat()), field(2, &[7; 16])]
+            .concat()
+    };
+    for (wire, name) in [
+        (dev.wire(&node), b"shop-db"),
+        (Wire::of(&node), b"bank-db"),
+        (dev.wire(&node), b"shop-db"),
+    ] {
+        wire.call("/coffer.v1.Secrets/Create", create(name)).unwrap();
+    }
+    assert_eq!(as_root(&node, "secret ls --format {{.Name}}"), "bank-db\nshop-db");
+    dev.coffer("secret read shop-db").said();
+    wait_until("the read is recorded", || as_root(&node, "audit tail").contains("Secrets/Read"));
+    let changes = as_root(&node, "audit tail --changes");
+    assert!(!changes.contains("Secrets/Read") && !changes.contains("Access/Login"), "{changes}");
+}
+
+#[test]
+fn neither_a_jwt_that_is_shown_without_end_nor_forged_ones_lock_a_pipeline_out() {
+    let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
+    let _daemon = node.start_cluster();
+    let ([issuer, forger], job) =
+        ([(); 2].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
+    let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
+    node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
+    as_root(&node, "access trust job ci sub=job");
+    let audience = pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
+    let sign = |by: &Issuer, jti: u32| {
+        let claims = serde_json::json!({"iss": issuer.url(), "sub": "job", "jti": jti});
+        by.state().sign(&audience, &claims)
+    };
+    let login = format!("login {} --jwt-file - --name work", as_root(&node, "access login-line"));
+    job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).said();
+    let wire = job.wire(&node);
+    let show = |jwt: &str| {
+        let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
+        ask::<v1::LoginResponse>(&wire, "Access/Login", request).unwrap_err()
+    };
+    let logins_left = || {
+        let own: v1::WhoAmIResponse = ask(&wire, "Access/WhoAmI", v1::WhoAmIRequest {}).unwrap();
+        own.limits[1].left
+    };
+    for jti in 0..100 {
+        assert_eq!(show(&sign(&forger, jti)).code(), Code::PermissionDenied);
+    }
+    assert!(logins_left() >= 9_999);
+    // The key is a session already, so that these are counted and cost no entry of the log.
+    let stolen = sign(&issuer, 1);
+    assert!((0..2_000).any(|_| show(&stolen).message().starts_with("too many logins")));
+    assert!(logins_left() > 8_000);
+    job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).said();
+}

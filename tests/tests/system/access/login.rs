@@ -1,0 +1,69 @@
+//! A login from its invitation to its end, as `coffer` shows it.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::Value;
+
+use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving_nodes};
+
+const WHO: &str = "whoami --format {{.Identity}}";
+
+#[test]
+fn an_invitation_lets_in_one_key_and_only_at_its_own_cluster() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let line = as_root(&node, "access invite -q alice");
+    let (alice, mallory) = (Person::new("alice"), Person::new("mallory"));
+    // Another root: the code is not sent, and is still good afterwards.
+    let digest = line.split('/').nth(3).unwrap();
+    let other = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
+    refused(alice.coffer(&other), "its certificate is not of this cluster's API root");
+    assert_eq!(alice.coffer("context ls -q").word(), "local");
+    alice.coffer(&format!("login {line}")).said();
+    assert_eq!(alice.coffer(WHO).word(), "alice");
+    let (without_code, code) = line.rsplit_once('/').unwrap();
+    for line in [&line, without_code] {
+        let said = refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
+        assert!(!said.contains(code), "{said}");
+    }
+}
+
+#[test]
+fn a_login_is_private_ends_on_the_managers_and_survives_a_dead_address() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "");
+    let (folder, copy) = (alice.session_folder(), alice.home().path("copy"));
+    let mode = |file| fs::metadata(folder.join(file)).unwrap().permissions().mode() & 0o777;
+    assert_eq!([".", "key.pem"].map(mode), [0o700, 0o600]);
+
+    fs::create_dir(&copy).unwrap();
+    for file in ["cert.pem", "key.pem"] {
+        fs::copy(folder.join(file), copy.join(file)).unwrap();
+    }
+    assert_eq!(alice.coffer("logout").word(), "Logged out of work.");
+    fs::rename(copy, &folder).unwrap();
+    assert_eq!(alice.coffer(WHO).code, LOGIN_ENDED, "a copy of the key is worth nothing");
+
+    let file = alice.home().path(".config/coffer/contexts/work.json");
+    let mut context: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    let dead = api_addr(&node).replace(":2376", ":1");
+    context["Addresses"] = [dead, api_addr(&node)].as_slice().into();
+    fs::write(&file, context.to_string()).unwrap();
+    alice.coffer("login").said();
+    assert_eq!(alice.coffer(WHO).word(), "alice");
+    assert!(alice.coffer("context env").said().contains(&api_addr(&node)));
+}
+
+#[test]
+fn a_new_api_root_is_believed_only_by_a_new_line() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    let alice = Person::new("alice").invited(&node, "");
+    let line = as_root(&node, "access login-line --rotate --yes");
+    refused(alice.coffer("login"), "coffer access login-line");
+    refused(alice.coffer(&format!("login {line}")), "add '--name work'");
+    alice.coffer(&format!("login {line} --name work")).said();
+    assert_eq!(alice.coffer(WHO).word(), "alice");
+}

@@ -1,0 +1,71 @@
+//! People log in through a real provider of OIDC: npm's `oidc-provider`, which insists on PKCE and signs with RS256.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use tests::hosts::Hosts;
+use tests::{Node, Run, Scratch, binaries, packages, skipped, wait_for};
+
+use crate::access::issuer::certified;
+use crate::access::people::{Background, LOGIN_ENDED, Person, as_root, refused, serving};
+
+#[test]
+fn people_log_in_at_a_provider_by_an_invitation_or_by_a_group() {
+    let Some(packages) = packages::npm("oidc-provider", &["oidc-provider@9.16"]) else {
+        return skipped("needs Node.js and npm's oidc-provider: it cannot be downloaded");
+    };
+    let Some(hosts) = Hosts::for_test(2) else { return };
+    let (folder, script) =
+        (Scratch::new(), binaries::source_tree().join("tests/tests/system/access/provider.mjs"));
+    certified(&hosts.outside(), &folder);
+    let mut provider = Command::new(&script);
+    provider.arg("serve").arg(packages).arg(hosts.outside()).current_dir(folder.folder());
+    let _provider =
+        Background(provider.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let node = serving(Node::for_test().unwrap().on_host(&hosts, 0));
+    let _daemon = node.start_cluster();
+    node.secret("shop-db", b"value");
+    let (url, ca) = (
+        wait_for("the provider serves", || fs::read_to_string(folder.path("url")).ok()),
+        folder.path("ca.pem"),
+    );
+    let (line, laptop) =
+        (as_root(&node, "access login-line"), Person::without_key("laptop").on_host(hosts.host(1)));
+    let browsing = |who: &str, line: &str| {
+        let mut login = laptop.coffer_command(line);
+        Run::of(login.env("BROWSER", &script).env("WHO", who).env("NODE_EXTRA_CA_CERTS", &ca), b"")
+    };
+    let enters = |who: &str, line: &str| {
+        let run = browsing(who, line);
+        assert_eq!(run.code, Some(0), "{run:?}");
+        laptop.coffer("whoami --format {{.Identity}}").word()
+    };
+    let login = format!("login {line} --oidc --name work");
+    refused(browsing("olga", &login), "this cluster has no OIDC provider");
+    let client = "--client-id coffer --scope profile --scope groups --private";
+    as_root(
+        &node,
+        &format!("access issuer add corp --kind oidc --url {url} {client} --ca {}", ca.display()),
+    );
+    as_root(&node, "access grant corp:Ops reader shop-*");
+
+    refused(browsing("nobody", &login), "the provider refused the login: \"access_denied\"");
+    refused(browsing("sam", &login), "sub=\"sam\", groups: corp:staff");
+    let olga = enters("olga", &login);
+    assert!(olga.starts_with("corp.olga."), "{olga}");
+    assert_eq!(laptop.coffer("secret read shop-db").said(), "value");
+    assert_eq!(as_root(&node, "access who read secret/shop-db -q"), "local:coffer\ncorp:Ops");
+    assert_eq!(
+        enters("olga", "login"),
+        olga,
+        "the context knows the way, and the subject its identity"
+    );
+    as_root(&node, &format!("access suspend {olga}"));
+    assert_eq!(laptop.coffer("whoami").code, LOGIN_ENDED);
+    refused(browsing("olga", "login"), "is suspended");
+
+    let invitation = format!("login {} --oidc", as_root(&node, "access invite -q samuel"));
+    assert_eq!([enters("sam", &invitation), enters("sam", "login")], ["samuel", "samuel"]);
+    refused(laptop.coffer("secret read shop-db"), "samuel may not read any secret");
+    refused(browsing("mallory", &invitation), "this invitation was used");
+}

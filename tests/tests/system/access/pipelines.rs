@@ -1,0 +1,286 @@
+//! Pipelines and programs log in from other machines, by JWTs and tokens; and issuers that are slow, down, change their keys or lie.
+
+use std::fs;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use tests::hosts::Hosts;
+use tests::{Node, Run, cluster, engine, faketime, skipped, wait_for, wait_until};
+
+use crate::access::issuer::{BEARER, Issuer, Manner};
+use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving, words};
+
+const WHO: &str = "whoami --format {{.Identity}}";
+
+/// The arguments of the `coffer login` that a screen says to run.
+fn login_in(screen: &str) -> String {
+    let rest = screen.split_once("coffer login ").unwrap_or_else(|| panic!("{screen}")).1;
+    format!("login {} --name work", rest.lines().next().unwrap())
+}
+
+/// The word behind another one.
+fn behind(screen: &str, before: &str) -> String {
+    screen.split_once(before).unwrap().1.split([',', '\n', ' ']).next().unwrap().to_owned()
+}
+
+impl Person {
+    fn coffer_with(&self, line: &str, variables: &[(&str, &str)]) -> Run {
+        Run::of(self.coffer_command(line).envs(variables.iter().copied()), b"")
+    }
+
+    /// As a job of GitHub Actions with these claims.
+    fn on_github(&self, line: &str, github: &Issuer, claims: Value) -> Run {
+        github.state().job = claims;
+        let (url, ca) = (format!("{}/job?api-version=2.0", github.url()), github.ca());
+        let variables = [
+            ("ACTIONS_ID_TOKEN_REQUEST_URL", url.as_str()),
+            ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", BEARER),
+            ("SSL_CERT_FILE", ca.to_str().unwrap()),
+        ];
+        self.coffer_with(line, &variables)
+    }
+}
+
+#[test]
+fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_client() {
+    if engine::docker().is_none() {
+        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+    }
+    let Some(hosts) = Hosts::for_test(3) else { return };
+    let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
+    let (_daemons, github) = (cluster::form(&nodes), Issuer::at(&hosts.outside()));
+    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let (leader, follower) = (&nodes[at], &nodes[1 - at]);
+    leader.secret("shop-db", b"shop's own");
+    leader.secret("shop-key", b"not for it");
+    as_root(leader, &format!("access issuer add github --kind github {}", github.flags()));
+    let trust = "access trust ci-shop github repository_id=456789 environment=production";
+    let login = login_in(&as_root(follower, &format!("{trust} --role reader --names shop-db")));
+    let job = Person::without_key("job").on_host(hosts.host(2));
+    let claims = |repository: &str, environment: Option<&str>| json!({"repository_id": repository, "environment": environment, "jti": "run-17", "sub": "repo:shop/web\n"});
+
+    refused(job.coffer(&login), "give the job 'permissions: id-token: write'");
+    for (repository, environment) in
+        [("45678", Some("production")), ("456789", Some("Production")), ("456789", None)]
+    {
+        let said = refused(
+            job.on_github(&login, &github, claims(repository, environment)),
+            "fits no login of ci-shop",
+        );
+        assert!(said.contains(&format!("it has repository_id=\"{repository}\"")), "{said}");
+    }
+    let said = job.on_github(&login, &github, claims("456789", Some("production"))).said();
+    assert!(said.starts_with("Logged in to work as ci-shop, until "), "{said}");
+    assert_eq!(job.coffer("secret read shop-db").said(), "shop's own");
+    assert_eq!(job.coffer("secret ls --format {{.Name}}").word(), "shop-db");
+    refused(job.coffer("secret read shop-key"), "not found, or not for ci-shop");
+    for line in
+        ["secret rm shop-db", "node ls", "access issuer ls", "access token create ci-shop", trust]
+    {
+        refused(job.coffer(line), "ci-shop may not");
+    }
+
+    let deploy =
+        "service create -d --no-resolve-image --replicas 0 --name shop-web --secret shop-db shop:1";
+    assert_eq!(job.docker(deploy, b"").code, Some(1));
+    as_root(leader, "access grant ci-shop deployer shop-*");
+    job.docker(deploy, b"").said();
+    assert_eq!(as_root(leader, "service ls --format {{.Name}}"), "shop-web");
+
+    let told = format!(r#"iss="{}" jti="run-17" sub="repo:shop/web\n""#, github.url());
+    let record = wait_for("the login is in the audit", || {
+        let all = follower.coffer(&words("audit tail -n 1000 --format json")).said();
+        assert!(!all.contains("eyJ"), "{all}");
+        let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        all.find(|one| one["Identity"] == "ci-shop" && one["Call"] == "/coffer.v1.Access/Login")
+    });
+    assert_eq!(record["Note"], told, "{record}");
+    let own = "jwt github repository_id=456789 environment=production";
+    leader.coffer(&["access", "update", "ci-shop", "--rm-login", own]).said();
+    assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
+}
+
+#[test]
+fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
+    let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
+    let _daemon = node.start_cluster();
+    let ([gitlab, east, west], job) =
+        ([(); 3].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
+    for (name, kind, issuer) in
+        [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
+    {
+        let add = format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
+        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
+    }
+    refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
+    let main = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
+    let screen = as_root(&node, &format!("access trust ci {main}"));
+    let (login, audience) = (login_in(&screen).replace(" --as ci", ""), behind(&screen, "aud: "));
+    let claims = json!({"iss": "https://gitlab", "project_id": "42", "ref_protected": "true", "ref_path": "refs/heads/main", "ref": "main"});
+    let on_gitlab = |line: &str, audience| {
+        job.coffer_with(line, &[("COFFER_JWT", &gitlab.state().sign(audience, &claims))])
+    };
+    refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
+    on_gitlab(&login, &audience).said();
+    as_root(&node, &format!("access trust second {main} ref=main"));
+    refused(on_gitlab("login", &audience), "fits several identities: ci, second");
+    assert!(on_gitlab("login --as second", &audience).said().contains(" as second, "));
+    let another = main.replace("42", "77");
+    let screen =
+        as_root(&node, &format!("access trust second {another} --role deployer --names a-*"));
+    assert!(
+        screen.contains("second existed already") && screen.contains("project_id=42"),
+        "{screen}"
+    );
+    assert!(!screen.contains("coffer exec"), "a deployer reads no value: {screen}");
+
+    let (sub, file) = ("system:serviceaccount:shop:web", job.home().path("jwt"));
+    as_root(
+        &node,
+        &format!("access trust pod west sub={sub} /kubernetes.io/serviceaccount/uid=u1"),
+    );
+    let claims = json!({"iss": "https://kubernetes", "sub": sub, "kubernetes.io": {"serviceaccount": {"uid": "u1"}}});
+    let in_pod = |signer: &Issuer| {
+        fs::write(&file, signer.state().sign(&audience, &claims) + "\n").unwrap();
+        job.coffer_with("login", &[("COFFER_JWT_FILE", file.to_str().unwrap())])
+    };
+    refused(in_pod(&east), "this JWT of east fits no login");
+    refused(in_pod(&gitlab), "names none of its issuer's keys");
+    assert!(in_pod(&west).said().contains(" as pod, "));
+    refused(node.coffer(&words("access issuer rm west")), "is used by pod");
+    as_root(&node, "access issuer rm --force west");
+    assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
+}
+
+#[test]
+fn a_token_is_shown_once_and_holds_from_its_network_until_it_is_removed() {
+    let Some(hosts) = Hosts::for_test(3) else { return };
+    let node = serving(Node::for_test().unwrap().on_host(&hosts, 0));
+    let _daemon = node.start_cluster();
+    node.secret("db-main", b"value");
+    let [program, thief] = [1, 2].map(|at| Person::without_key("program").on_host(hosts.host(at)));
+    let create = format!(
+        "access token create backup --role reader --names db-* --from {}",
+        hosts.address(1)
+    );
+    refused(node.coffer(&words(&format!("{create} --until never"))), "within a year");
+    let screen = as_root(&node, &create);
+    let (token, login) =
+        (format!("coffer_{}", behind(&screen, "coffer_")), login_in(&screen).replace("FILE", "-"));
+    let listed = || as_root(&node, "access token ls --format json");
+    assert!(listed().contains(r#""LastUsed":"never""#));
+
+    let said = refused(
+        program.coffer(&login.replace(" - ", &format!(" {token} "))),
+        "not the token itself",
+    );
+    refused(program.coffer_reading(&login, &token.as_bytes()[..42]), "this is not a token");
+    refused(
+        thief.coffer_reading(&login, token.as_bytes()),
+        &format!("may not be used from {}", hosts.address(2)),
+    );
+    program.coffer_reading(&login, token.as_bytes()).said();
+    assert_eq!(program.coffer("secret read db-main").said(), "value");
+    let mut stolen = thief.coffer_command(WHO);
+    assert_eq!(Run::of(stolen.env("HOME", program.home().folder()), b"").code, LOGIN_ENDED);
+
+    fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
+        .unwrap();
+    refused(node.coffer(&words("access token create backup")), "has 2 tokens already");
+    let seen = [said, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
+    assert!(!seen.contains(&token) && seen.contains(r#""LastUsed":"20"#), "{seen}");
+    as_root(&node, &format!("access token rm {}", behind(&screen, "token rm ")));
+    assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
+    refused(program.coffer_reading(&login, token.as_bytes()), "is not known here");
+    program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).said();
+}
+
+#[test]
+fn an_issuer_that_lies_or_is_where_it_may_not_be_is_not_added() {
+    let Some(hosts) = Hosts::for_test(1) else { return };
+    let node = Node::for_test().unwrap().on_host(&hosts, 0);
+    let (_daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
+    let add =
+        |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
+    refused(add(&issuer.flags().replace("--private", "")), "is a private address");
+    refused(add(&format!("--url {} --private", issuer.url())), "cannot fetch the keys");
+    refused(
+        add(&issuer.flags().replace("ca.pem", "key.pem")),
+        "certificates in PEM and nothing else",
+    );
+    refused(add("--url https://localhost --private"), "where keys are never fetched");
+    assert_eq!(issuer.state().asked, 0);
+    for (manner, why) in [
+        (Manner::Down, "it answers with status 503"),
+        (Manner::Redirects, "it answers with status 302"),
+        (Manner::Huge, "its answer has more than 262144 bytes"),
+        (Manner::CallsItselfOtherwise, "it calls itself \"https://other\""),
+        (Manner::PointsAt("https://169.254.169.254/keys"), "where keys are never fetched"),
+        (Manner::PointsAt("https://[::ffff:127.0.0.1]/keys"), "where keys are never fetched"),
+        (Manner::PointsAt("http://keys/"), "must use TLS"),
+    ] {
+        issuer.state().manner = manner;
+        refused(add(&issuer.flags()), why);
+    }
+    assert_eq!(as_root(&node, "access issuer ls -q"), "");
+    issuer.state().manner = Manner::Honest;
+    add(&issuer.flags()).said();
+    assert_eq!(as_root(&node, "access issuer ls --format {{.Keys}}"), "1 fetched");
+}
+
+#[test]
+fn logins_follow_an_issuers_keys_and_go_on_while_it_is_slow_or_down() {
+    let Some(hosts) = Hosts::for_test(1) else { return };
+    let node = Node::for_test().unwrap().on_host(&hosts, 0);
+    let Some(mut environment) = faketime::environment(&node) else {
+        return skipped("needs libfaketime: it is not there and cannot be downloaded");
+    };
+    environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
+    let node = node.with_environment(environment);
+    let (daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
+    as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
+    let screen = as_root(&node, "access trust job ci sub=job");
+    let (login, job) = (login_in(&screen).replace("FILE", "-"), Person::without_key("job"));
+    let sign = || issuer.state().sign(&behind(&screen, "audience "), &json!({"sub": "job"}));
+    let show = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
+    let (first, since) = (sign(), Instant::now());
+    show(&first).said();
+    assert_eq!(issuer.state().asked, 1, "keys are kept");
+
+    issuer.state().change_key();
+    wait_until("the new key is fetched", || show(&sign()).code == Some(0));
+    for _ in 0..5 {
+        refused(show(&first), "names none of its issuer's keys");
+    }
+    assert!(
+        issuer.state().asked <= 2 + since.elapsed().as_secs() / 60,
+        "strangers cause no fetches"
+    );
+
+    // A JWT is too early until the manager's clock has followed.
+    let later = |ahead_secs: u64, manner| {
+        (issuer.state().ahead_secs, issuer.state().manner) = (ahead_secs, manner);
+        faketime::step(&node, ahead_secs.try_into().unwrap());
+    };
+    for (ahead_secs, manner, why) in
+        [(400, Manner::Slow, "no answer within 5 s"), (800, Manner::Down, "status 503")]
+    {
+        later(ahead_secs, manner);
+        wait_until("the last keys hold", || show(&sign()).code == Some(0));
+        wait_until(why, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(why));
+    }
+    later(1_200, Manner::Honest);
+    let withdrawn = sign();
+    issuer.state().change_key();
+    wait_until("a key that was withdrawn goes", || show(&withdrawn).stderr.contains("names none"));
+
+    issuer.state().manner = Manner::Down;
+    drop(daemon);
+    let (_daemon, before) = (node.start(), issuer.state().asked);
+    wait_until("no keys outlast a restart", || {
+        show(&sign()).stderr.contains("cannot fetch the keys")
+    });
+    wait_until("the job has tried again by itself", || issuer.state().asked >= before + 2);
+    issuer.state().manner = Manner::Honest;
+    wait_until("the issuer is back", || show(&sign()).code == Some(0));
+}

@@ -1,0 +1,121 @@
+//! Requests for a role, and access as a file, as people type them.
+
+use std::fs;
+
+use tests::{Run, wait_until};
+
+use crate::access::people::{Person, as_root, refused, serving_nodes};
+
+#[test]
+fn somebody_else_approves_a_request_and_the_audit_has_its_reason() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    node.secret("shop-db", b"value");
+    let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
+    let dana = Person::new("dana").invited(&node, "--role admin --names lab-*");
+    refused(dana.coffer("secret read shop-db"), "not found");
+    let asked = dana.coffer("access request reader shop-* --for 90m --reason incident-7").said();
+    let id = asked.split_whitespace().last().unwrap();
+    assert!(
+        asked.contains("read on secret/shop-*\n") && asked.contains(": lea. Send them"),
+        "{asked}"
+    );
+
+    refused(dana.coffer(&format!("access approve -y {id}")), "cannot approve your own request");
+    refused(node.coffer(&["access", "approve", "-y", id]), "grant dana reader 'shop-*' --for 90m");
+    let listed = lea.coffer("access requests").said();
+    assert!(
+        listed.contains("incident-7") && listed.contains("secret/shop-* (today: shop-db)"),
+        "{listed}"
+    );
+    let unseen = lea.coffer(&format!("access approve {id}"));
+    assert!(unseen.code == Some(1) && unseen.stderr.contains("nothing was approved"), "{unseen:?}");
+    let approved = lea.coffer(&format!("access approve -y {id}")).said();
+    assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
+    assert_eq!(dana.coffer("secret read shop-db").said(), "value");
+    refused(dana.coffer("secret rm shop-db"), "coffer access request developer 'shop-db'");
+
+    for (person, verb) in [(&lea, "deny"), (&dana, "withdraw")] {
+        let id = dana.coffer("access request -q admin shop-* --for 1h --reason more").word();
+        person.coffer(&format!("access {verb} {id}")).said();
+    }
+    let closed = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").said();
+    assert_eq!(closed, "withdrawn:dana\ndenied:lea\napproved:lea\n");
+    let record = format!("lea:request {id} approved: dana reader 'shop-*' --for 90m:incident-7");
+    wait_until("the audit has the approval with its reason", || {
+        as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}:{{.Note}}").contains(&record)
+    });
+
+    let shortened = as_root(&node, "access grant dana reader shop-* --for 1m");
+    assert!(
+        shortened.contains("This shortens the binding that dana has: it lasted until "),
+        "{shortened}"
+    );
+    let advice = "dana\ndana could get the values of these secrets; consider rotating them:\n  shop-* (today: shop-db)";
+    assert_eq!(
+        ["suspend", "rm"].map(|verb| as_root(&node, &format!("access {verb} dana"))),
+        [advice; 2]
+    );
+}
+
+#[test]
+fn a_file_is_exported_tested_planned_and_applied() {
+    let Some([node]) = serving_nodes() else { return };
+    let _daemon = node.start_cluster();
+    node.secret("shop-db", b"value");
+    let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
+    let by_root = |line: &str, file: &str| {
+        node.coffer_reading(&crate::access::people::words(line), file.as_bytes())
+    };
+    let whole = as_root(&node, "access export") + "\n";
+    assert_eq!(
+        by_root("access plan --exit-code -", &whole).word(),
+        "No changes: access is as the file says."
+    );
+    let whole = whole + "group team ann bob\n";
+    for expected in ["Applied.", "as the file says."] {
+        assert!(by_root("access apply -", &whole).word().ends_with(expected));
+    }
+
+    let exported = lea.coffer("access export").said();
+    let write = |more: &str| {
+        fs::write(lea.home().path("shop.policy"), format!("{exported}{more}")).unwrap()
+    };
+    let ends = |run: Run, code, text: &str| {
+        assert!(
+            run.code == Some(code) && (run.stdout.clone() + &run.stderr).contains(text),
+            "{run:?}"
+        );
+    };
+    write("grant team writer shop-*\n");
+    ends(lea.coffer("access plan shop.policy"), 1, "shop.policy: line 3: unknown role");
+    write("grant team reader shop-*\ncannot team read secret/shop-db\n");
+    ends(
+        lea.coffer("access test shop.policy"),
+        2,
+        "line 4: team can read secret/shop-db, by: grant team",
+    );
+    ends(lea.coffer("access apply shop.policy"), 1, "line 4: team can read");
+    write("grant team reader shop-*\ncan team read secret/shop-db\n");
+    ends(lea.coffer("--context nowhere access test shop.policy"), 0, "1 passed, 0 failed.");
+    ends(
+        lea.coffer("access plan --exit-code shop.policy"),
+        2,
+        "ann, bob gain see, read on secret/shop-* (today: shop-db)",
+    );
+
+    let index = lea.coffer("access plan --format {{.Index}} shop.policy").word();
+    as_root(&node, "access grant ann developer shop-db");
+    ends(
+        lea.coffer(&format!("access apply -y --index {index} shop.policy")),
+        3,
+        "has changed since the plan",
+    );
+    ends(lea.coffer("access apply shop.policy"), 1, "- grant ann developer shop-db");
+    ends(lea.coffer("access apply -y shop.policy"), 0, "Applied.");
+    assert_eq!(as_root(&node, "can-i read secret/shop-db --as bob"), "yes");
+    wait_until("the audit has each change", || {
+        as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
+            .contains("lea:apply; revoke ann developer shop-db; grant team reader shop-*")
+    });
+}

@@ -1,0 +1,245 @@
+//! A team lead, two developers, an auditor and a leaver, at two laptops and two managers. Each does what the role allows, and is
+//! refused the rest, by `coffer` and by Docker's client.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+
+use serde_json::Value;
+use tests::hosts::Hosts;
+use tests::{Node, Run, cluster, engine, skipped, wait_for, wait_until};
+
+use crate::access::people::{
+    Background, LOGIN_ENDED, Person, api_addr, as_root, has_ssh, refused, serving,
+};
+
+const NAMES: &str = "secret ls --format {{.Name}}";
+const BY_DAEMON: &str = "Error response from daemon: ";
+
+/// Who is in the story. Dana calls the leader, all others the follower.
+struct Team<'a> {
+    /// Where root is.
+    leader: &'a Node,
+    lead: Person,
+    dana: Person,
+    omar: Person,
+    auditor: Person,
+    leaver: Person,
+}
+
+#[test]
+fn each_of_a_team_does_what_the_role_allows_and_nothing_else() {
+    if engine::docker().is_none() {
+        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+    }
+    let Some(hosts) = has_ssh().then(|| Hosts::for_test(4)).flatten() else { return };
+    let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
+    let _daemons = cluster::form(&nodes);
+    let at = cluster::leader(&[&nodes[0], &nodes[1]]);
+    let (leader, follower) = (&nodes[at], &nodes[1 - at]);
+    leader.secret("shop-db", b"shop's own");
+    leader.secret("prod-db", b"production's own");
+    let person = |name, laptop| Person::new(name).on_host(hosts.host(laptop));
+    let team = Team {
+        leader,
+        lead: person("lea", 2).invited(follower, "--role admin --names shop-*"),
+        dana: person("dana", 2).with_agent().invited(leader, ""),
+        omar: person("omar", 3).invited(follower, ""),
+        auditor: person("aude", 3).invited(follower, "--role auditor --names *"),
+        leaver: person("leo", 3).invited(follower, ""),
+    };
+    let known = team.omar.coffer("context ls").said();
+    assert!(known.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{known}");
+    assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no rights yet"));
+    let said = as_root(leader, "access invite bob --role reader --names shop");
+    assert!(
+        said.ends_with("Today these names match 0 secrets, 0 configs and 0 services."),
+        "{said}"
+    );
+
+    team.nobody_has_a_right_before_it_is_granted();
+    team.the_lead_grants_within_the_shop_alone();
+    team.a_developer_works_in_the_shop();
+    team.a_developer_learns_nothing_of_the_rest();
+    team.dockers_client_has_the_same_rights();
+    team.the_auditor_sees_everything_but_values();
+    team.the_leaver_is_out_at_once();
+    team.a_revoked_right_is_gone_at_every_manager();
+}
+
+/// Asserts that the daemon refuses each of these commands.
+#[track_caller]
+fn all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
+    for line in lines {
+        let run = run(line);
+        assert!(run.code == Some(1) && run.stderr.contains(BY_DAEMON), "{line}: {run:?}");
+    }
+}
+
+impl Team<'_> {
+    fn nobody_has_a_right_before_it_is_granted(&self) {
+        assert_eq!(self.dana.coffer(NAMES).stdout, "");
+        refused(self.dana.coffer("secret read shop-db"), "may not read any secret");
+        let asked = self.dana.coffer("can-i read secret/shop-db --explain");
+        assert_eq!(asked.code, Some(1), "{asked:?}");
+        assert!(asked.stdout.ends_with("coffer access grant dana reader 'shop-db'\n"), "{asked:?}");
+    }
+
+    fn the_lead_grants_within_the_shop_alone(&self) {
+        assert_eq!(
+            self.lead.coffer("access grant shop-team developer shop-*").said(),
+            "This is for 3 identities. Today these names match 1 secret, 0 configs and 0 services.\n\
+             shop-team is now developer over shop-*.\n"
+        );
+        let lines = [
+            "access grant lea admin *",
+            "access grant dana reader prod-db",
+            "access invite eve --role reader --names shop-*",
+            "access group add shop-team aude",
+            "access suspend aude",
+            "access revoke aude auditor *",
+            "access login-line --rotate --yes",
+            "swarm join-token manager",
+            "audit tail",
+        ];
+        all_refused(&lines, |line| self.lead.coffer(line));
+        refused(self.lead.coffer("access invite eve"), "are for root and for admins over '*'");
+        let listed = self.lead.coffer("access ls").said();
+        assert!(
+            listed.contains("developer over shop-*") && !listed.contains("auditor"),
+            "{listed}"
+        );
+        assert_eq!(self.lead.coffer("can-i write secret/shop-db --as omar").word(), "yes");
+    }
+
+    fn a_developer_works_in_the_shop(&self) {
+        let dana = &self.dana;
+        let own = dana.coffer("whoami").said();
+        assert!(own.contains("developer over shop-*, by group shop-team"), "{own}");
+        assert_eq!(dana.coffer("secret read shop-db").said(), "shop's own");
+        dana.coffer_reading("secret create shop-key -", b"one").said();
+        let edited =
+            Run::of(dana.coffer_command("secret edit shop-key").env("EDITOR", "echo two >"), b"");
+        assert_eq!(edited.word(), "shop-key version 2");
+        assert_eq!(self.omar.coffer("exec --secret KEY=shop-key -- printenv KEY").word(), "two");
+        assert_eq!(self.omar.coffer("secret read shop-key@1").said(), "one");
+        assert_eq!(dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").word(), "two");
+        let create =
+            "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
+        dana.coffer(create).said();
+        let reach = dana.coffer("can-i write secret/shop-db --explain").said();
+        assert!(reach.contains("reaches these services: shop-web."), "{reach}");
+        assert!(dana.coffer("service ps shop-web").said().contains("Running"));
+        assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
+        assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");
+    }
+
+    fn a_developer_learns_nothing_of_the_rest(&self) {
+        for developer in [&self.dana, &self.omar] {
+            assert_eq!(developer.coffer(NAMES).said(), "shop-db\nshop-key\n");
+            let [hidden, missing] = ["prod-db", "prod-xy"].map(|name| {
+                let run = developer.coffer(&format!("secret read {name}"));
+                refused(run, "not found").replace(name, "NAME")
+            });
+            assert_eq!(hidden, missing);
+        }
+        let stealing = "service update -d --secret-add prod-db shop-web";
+        refused(self.dana.coffer(stealing), "secret not found: prod-db");
+        let lines = [
+            "secret create prod-key -",
+            "secret rotate prod-db -",
+            "secret rm prod-db",
+            "exec --secret A=shop-db --secret B=prod-db -- env",
+            "service create -d --name prod-web -- true",
+            "node update --availability drain self",
+            "access grant omar admin shop-*",
+            "swarm join-token worker",
+            "audit tail",
+        ];
+        all_refused(&lines, |line| self.omar.coffer_reading(line, b"value"));
+    }
+
+    fn dockers_client_has_the_same_rights(&self) {
+        let docker = |line: &str| self.omar.docker(line, b"by docker");
+        docker("secret create shop-token -").said();
+        assert_eq!(self.dana.coffer("secret read shop-token").said(), "by docker");
+        assert_eq!(docker(NAMES).said(), "shop-db\nshop-key\nshop-token\n");
+        assert_eq!(docker("service ls --format {{.Name}}").word(), "shop-web");
+        docker("service scale -d shop-web=0").said();
+        docker("secret rm shop-token").said();
+        all_refused(&["secret create prod-key -", "swarm join-token --rotate worker"], docker);
+        for line in ["secret inspect prod-db", "secret rm prod-db"] {
+            assert_eq!(docker(line).code, Some(1), "{line}");
+        }
+        assert_eq!(self.dana.docker(NAMES, b"").said(), "shop-db\nshop-key\n");
+    }
+
+    fn the_auditor_sees_everything_but_values(&self) {
+        let auditor = &self.auditor;
+        for listed in [auditor.coffer(NAMES), auditor.docker(NAMES, b"")] {
+            assert_eq!(listed.said(), "prod-db\nshop-db\nshop-key\n");
+        }
+        let changes = ["secret create shop-x -", "secret rm shop-key", "service rm shop-web"];
+        all_refused(&changes, |line| auditor.coffer_reading(line, b"value"));
+        all_refused(&changes, |line| auditor.docker(line, b"value"));
+        all_refused(&["secret read shop-db", "service logs shop-web"], |line| auditor.coffer(line));
+        let readers = auditor.coffer("access who read secret/shop-db -q").said();
+        for (name, reads) in [("dana", true), ("lea", true), ("aude", false)] {
+            assert_eq!(readers.lines().any(|line| line == name), reads, "{name}: {readers}");
+        }
+        // Dana read it at the other manager.
+        let record = wait_for("the read is in the audit", || {
+            let all = auditor.coffer("audit tail -n 1000 --format json").said();
+            let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+            let is_read =
+                |one: &Value| one["Call"] == "/coffer.v1.Secrets/Read" && one["Outcome"] == "OK";
+            all.find(|one| is_read(one) && one["Identity"] == "dana")
+        });
+        assert_eq!(record["Binding"], "shop-team developer shop-*");
+        assert!(cluster::text(&record, "Login").starts_with("session "), "{record}");
+        let table = auditor.coffer("audit tail -n 1000").said();
+        let is_danas = |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
+        assert!(table.lines().any(is_danas), "{table}");
+        assert!(table.contains(" root@") && !table.contains("'s own"), "{table}");
+    }
+
+    fn the_leaver_is_out_at_once(&self) {
+        let (leaver, seen) = (&self.leaver, self.leaver.home().path("events"));
+        assert_eq!(leaver.coffer("secret read shop-db").said(), "shop's own");
+        let mut events = leaver.coffer_command("events --since 1h");
+        events.stdout(File::create(&seen).unwrap()).stderr(Stdio::null());
+        let mut events = Background(events.spawn().unwrap());
+        wait_until("events come", || fs::read_to_string(&seen).unwrap().contains("shop-web"));
+        as_root(self.leader, "access suspend leo");
+        assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
+        assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
+        refused(leaver.coffer("login"), BY_DAEMON);
+        wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
+        assert!(!fs::read_to_string(&seen).unwrap().contains("prod-db"));
+        // A new person of the same name has nothing of the old one's.
+        as_root(self.leader, "access rm leo");
+        let namesake = Person::new("leo").invited(self.leader, "");
+        refused(namesake.coffer("secret read shop-db"), "may not read any secret");
+        refused(leaver.coffer("login"), BY_DAEMON);
+    }
+
+    fn a_revoked_right_is_gone_at_every_manager(&self) {
+        self.lead.coffer("access grant dana reader shop-*").said();
+        let said = self.lead.coffer("access revoke dana reader shop-*").said();
+        assert!(
+            said.ends_with(
+                "dana can still read these secrets, because shop-team is developer over shop-*.\n"
+            ),
+            "{said}"
+        );
+        refused(
+            self.lead.coffer("access revoke dana developer shop-*"),
+            "but the group shop-team has",
+        );
+        let said = self.lead.coffer("access revoke shop-team developer shop-*").word();
+        assert_eq!(said, "shop-team is no longer developer over shop-*.");
+        for developer in [&self.dana, &self.omar] {
+            refused(developer.coffer("secret read shop-db"), "may not read any secret");
+            assert_eq!(developer.docker(NAMES, b"").stdout, "");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Frames and messages on the node port that no node sends, behind a good handshake: by a stranger without a
+//! certificate, and by somebody who has a manager's.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tests::cluster::{form, join, nodes, token};
+use tests::http2::{Frames, PREFACE, floods, frame, pour};
+use tests::impostor::{credentials, membership};
+use tests::wire::{field, number, varint};
+use tests::{Daemon, Impostor, Node, StolenRoot};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::ClientConfig;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tonic::Code;
+use vault::tls::{self, Tls};
+use vault_core::access::{CALLS, Who};
+use vault_core::id::NodeId;
+use vault_core::limits::PEER_MESSAGE_BYTES_MAX;
+
+use super::doors::kib;
+use super::{go_on, settled};
+
+/// Frames of one flood.
+const FLOOD: u32 = 20_000;
+/// What a manager may take at the most for floods, or for the largest messages.
+const MEMORY_KIB: u64 = 96 << 10;
+
+async fn shaken(node: &Node, config: Arc<ClientConfig>) -> TlsStream<TcpStream> {
+    let stream = TcpStream::connect(node.address().unwrap()).await.unwrap();
+    let name = ServerName::try_from("swarm-manager").unwrap();
+    TlsConnector::from(config).connect(name, stream).await.unwrap()
+}
+
+/// Calls that get the largest messages, too: of a stranger, of a manager, with a command inside.
+const WITH_LARGE: [&str; 3] = [
+    "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
+    "/coffer.v1.Managers/Admit",
+    "/coffer.v1.Raft/Propose",
+];
+/// A message that every call gets.
+const SMALL_BYTES: usize = 64 << 10;
+
+/// How many frames of a flood are taken before the connection ends, or nobody reads it any more.
+async fn poured(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Frames) -> u32 {
+    let mut stream = shaken(node, config).await;
+    stream.write_all(&[PREFACE, &frame(4, 0, 0, &[]), first].concat()).await.unwrap();
+    for count in 0..FLOOD {
+        let frames = next(count);
+        let writing = timeout(Duration::from_secs(2), stream.write_all(&frames)).await;
+        if !writing.is_ok_and(|written| written.is_ok()) {
+            return count;
+        }
+    }
+    FLOOD
+}
+
+// Case 51.
+#[test]
+fn floods_of_frames_on_the_node_port_take_little_memory_and_nobodys_place() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    settled(&nodes);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let own = credentials(&nodes[2]);
+    let configs =
+        [tls::joining(&own.roots).expect("a root"), Tls::new(&own).expect("an identity").client()];
+    let before = kib(&daemons[0], "VmHWM");
+    for (who, config) in ["a stranger", "a manager"].into_iter().zip(configs) {
+        for (what, first, next) in floods() {
+            let flood = poured(&nodes[0], Arc::clone(&config), &first, &next);
+            let taken = runtime.block_on(flood);
+            println!("{what} by {who}: {taken} were taken");
+        }
+        // A window that is never opened: the answer waits, and nothing else does.
+        let stalled = runtime.block_on(async {
+            let mut stream = shaken(&nodes[0], Arc::clone(&config)).await;
+            let none = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
+            let calls =
+                (0..1_000).flat_map(|count| frame(1, 5, count * 2 + 1, &[0x83, 0x86, 0x84]));
+            let calls: Vec<u8> = calls.collect();
+            let all = [PREFACE, &none, &calls].concat();
+            timeout(Duration::from_secs(2), stream.write_all(&all)).await.ok();
+            stream
+        });
+        go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
+        drop(stalled);
+    }
+    let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    println!("{taken} KiB at the most");
+    assert!(taken < MEMORY_KIB, "{taken} KiB");
+    go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
+    all_sound(&daemons);
+}
+
+fn all_sound(daemons: &[Daemon]) {
+    for daemon in daemons {
+        assert!(!daemon.log().contains("panicked"), "{}", daemon.log());
+    }
+}
+
+/// Once it is asked rightly, it waits for whatever comes.
+const STANDS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
+
+/// Whatever a message is made of, each call on the node port is answered in time; what does not read is refused.
+// Case 52.
+#[test]
+fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    settled(&nodes);
+    let impostor = Impostor::of(&nodes[2]);
+    let before = kib(&daemons[0], "VmHWM");
+    let start = varint(1000 << 3 | 3);
+    let end = varint(1000 << 3 | 4);
+    let deep = |depth| [start.repeat(depth), end.repeat(depth)].concat();
+    let no_utf8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
+    let text = [1, 2, 3].map(|place| field(place, no_utf8)).concat();
+    let messages = [
+        ("deep", true, deep(10_000)),
+        ("deeper", true, deep(PEER_MESSAGE_BYTES_MAX / start.len() / 2 - 1)),
+        ("no UTF-8", false, text),
+        ("many fields", false, field(3, b"").repeat(30_000)),
+        ("a million fields", false, field(3, b"").repeat(1 << 20)),
+        ("a million numbers", false, number(99, 1).repeat(1 << 20)),
+        ("noise", true, vec![0xff; 4096]),
+        ("too long", true, vec![0x78; PEER_MESSAGE_BYTES_MAX + 1]),
+    ];
+    let by_nodes = |who: &Who| matches!(who, Who::Managers | Who::Nodes | Who::Anybody);
+    for (_, _, path, _) in CALLS.iter().filter(|(.., who)| by_nodes(who)) {
+        let is_large = WITH_LARGE.contains(path);
+        let fits = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
+        for (what, is_broken, message) in messages.iter().filter(|(.., message)| fits(message)) {
+            if *path == STANDS && !is_broken {
+                continue;
+            }
+            let answer = impostor.first_answer(&nodes[0], path, message.clone());
+            // What nobody knows is passed over, and so is what stands in a field that a call does not have.
+            let code = answer.map_or_else(|status| status.code(), |_| Code::Ok);
+            assert_ne!(code, Code::DeadlineExceeded, "{path}, {what}");
+            assert!(!is_broken || code != Code::Ok, "{path}, {what}");
+        }
+    }
+    let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    println!("{taken} KiB at the most");
+    assert!(taken < MEMORY_KIB, "{taken} KiB");
+    go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
+    all_sound(&daemons);
+}
+
+/// Who has nothing any more when he sends, over a connection from before.
+const ENDED: &str = "the root's key, by a certificate that ended";
+const ENDS_AFTER: Duration = Duration::from_secs(4);
+
+/// Messages of 16 MiB that never end, in as many calls as one connection may have open.
+// Cases 52, C79.
+#[test]
+fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let [manager, worker] = &nodes;
+    let (daemon, _working) = (manager.start_cluster(), worker.start());
+    join(worker, manager, &token(manager, "worker")).said();
+    let own = membership(manager);
+    let nobody = NodeId::from_entropy([9; 17]);
+    let (stolen, cluster) = (StolenRoot::of(manager), own.cluster.as_str());
+    let forged = stolen.manager(cluster, nobody.as_str());
+    let short = stolen.manager_for(cluster, nobody.as_str(), ENDS_AFTER.as_secs());
+    let admit = "/coffer.v1.Managers/Admit";
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    for (who, credentials, path, length, most_kib) in [
+        ("the root's key", forged, admit, 16 << 20, 32 << 10),
+        (ENDED, short, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
+        (
+            "a worker",
+            credentials(worker),
+            "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus",
+            4 << 20,
+            128 << 10,
+        ),
+    ] {
+        let before = kib(&daemon, "VmRSS");
+        let config = Tls::new(&credentials).expect("an identity").client();
+        let taken = runtime.block_on(async {
+            let stream = shaken(manager, config).await;
+            if who == ENDED {
+                tokio::time::sleep(2 * ENDS_AFTER).await;
+            }
+            timeout(Duration::from_secs(5), pour(stream, path, (150, length), 600 << 20)).await
+        });
+        let more = kib(&daemon, "VmHWM").saturating_sub(before);
+        println!("{who}: {taken:?} bytes were taken, and {more} KiB");
+        assert!(more < most_kib, "{who}: {more} KiB");
+    }
+    manager.secret("after", b"value");
+    all_sound(&[daemon]);
+}

@@ -1,0 +1,21 @@
+//! Several managers as real processes: joining, any manager takes any request, managers that are killed,
+//! stopped, demoted, away, and keys that change meanwhile.
+
+mod audit;
+mod away;
+mod comeback;
+mod external;
+mod forced;
+mod joining;
+mod keys;
+mod leaders;
+mod learner;
+mod members;
+mod moved;
+mod remains;
+mod renewal;
+mod roots;
+mod rotation;
+mod serving;
+mod tasks;
+mod workers;

@@ -1,0 +1,101 @@
+//! Single files: damaged, torn, or gone.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use tests::{Daemon, Node};
+use vault::storage::log::BATCH_ALIGN;
+use vault::storage::{diskkey, keyring, node};
+
+use crate::damage::{assert_names, cluster, ended_cluster};
+
+#[test]
+fn the_daemon_does_not_start_from_damaged_files_and_says_where_they_are_damaged() {
+    let Some(node) = ended_cluster() else { return };
+    let first = "log/0000000000000001.seg";
+    for (name, at) in [
+        (diskkey::NAME, 40),
+        (diskkey::NAME, 0),
+        (node::NAME, 8),
+        (node::NAME, 50),
+        (keyring::NAME, 60),
+        (first, 20),
+        (first, 4096 + 100),
+        ("log/0000000000000002.seg", 2 * 4096 + 70),
+        ("log.mark", 20),
+        ("log.mark", 100),
+    ] {
+        let path = cluster(&node).join(name);
+        flip_in_file(&path, at);
+        refused(&node, name, at);
+        flip_in_file(&path, at);
+    }
+    // It was the damage that kept it from starting, and it has touched nothing.
+    let daemon = node.start();
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
+    daemon.end();
+}
+
+#[test]
+fn a_torn_last_batch_is_cut_and_reported_by_the_daemon() {
+    let Some(node) = ended_cluster() else { return };
+    let name = "0000000000000003.seg";
+    let path = cluster(&node).join("log").join(name);
+    let bytes = fs::read(&path).unwrap();
+    // Each batch has blocks of its own, and begins with the same bytes.
+    let mut blocks = (0..bytes.len()).step_by(BATCH_ALIGN);
+    let last = blocks.rfind(|block| bytes[*block..].starts_with(b"CBT1")).unwrap();
+    flip_in_file(&path, last + 66);
+    let daemon = node.start();
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
+    let log = daemon.log();
+    let warning =
+        log.lines().find(|line| line.contains("it was discarded")).expect("it is reported");
+    assert!(warning.contains("WARN"), "{warning}");
+    assert_names(&warning.replace("offset=", "offset "), name, "the warning");
+    daemon.end();
+}
+
+#[test]
+fn the_daemon_does_not_start_without_one_of_its_files() {
+    let Some(node) = ended_cluster() else { return };
+    for (name, text) in [
+        (diskkey::NAME, "cannot open disk.key"),
+        (node::NAME, "cannot open node"),
+        (keyring::NAME, "cannot open keyring"),
+        ("log/0000000000000002.seg", "segment 2 is missing"),
+        ("log/0000000000000001.seg", "entries before index"),
+        ("log/0000000000000003.seg", "log/0000000000000003.seg is missing"),
+        ("log.mark", "reading log.mark failed"),
+        ("audit.mark", "reading audit.mark failed"),
+        ("audit/0000000000000003.seg", "log/0000000000000003.seg is missing"),
+    ] {
+        let (path, aside) = (cluster(&node).join(name), node.scratch().path("aside"));
+        fs::rename(&path, &aside).unwrap();
+        let ended = Daemon::try_start(&node, node.cofferd()).err().expect("a file is missing");
+        assert_eq!(ended.status.code(), Some(1), "{name}: {}", ended.log);
+        assert!(ended.log.contains(text), "{name}: {}", ended.log);
+        fs::rename(&aside, &path).unwrap();
+    }
+    node.start().end();
+}
+
+#[track_caller]
+fn refused(node: &Node, name: &str, at: usize) {
+    let case = format!("{name}, byte {at}");
+    let ended = Daemon::try_start(node, node.cofferd()).err();
+    let ended = ended.unwrap_or_else(|| panic!("{case}: it started"));
+    assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
+    let said = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
+    assert_names(said, name, &case);
+    assert!(!node.socket().exists(), "{case}: nothing is served");
+}
+
+fn flip_in_file(path: &Path, at: usize) {
+    let file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let offset = u64::try_from(at).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ 0x10], offset).unwrap();
+}

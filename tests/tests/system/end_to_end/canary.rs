@@ -1,0 +1,42 @@
+//! New versions that some tasks read first.
+
+use tests::{Node, wait_until};
+
+use crate::end_to_end::delivery::once_able;
+
+#[test]
+fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() {
+    let Some(node) = Node::for_test() else { return };
+    if !tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return tests::skipped("needs root and /dev/fuse");
+    }
+    let daemon = node.start_cluster();
+    node.secret("pw", b"one");
+    let follow = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = bad ] && exit 3; \
+         [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
+    let create = ["service", "create", "-d", "--name", "web", "--replicas", "3"];
+    let rest = ["--update-monitor", "6s", "--secret", "pw", "--", "sh", "-c", follow];
+    node.coffer(&[&create[..], &rest].concat()).said();
+    let reading = |what: &str| {
+        let logs = node.coffer(&["service", "logs", "web"]).said();
+        logs.matches(&format!("reads {what}")).count()
+    };
+    wait_until("all read the first", || reading("one") == 3);
+    let labels = || {
+        node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"]).said()
+    };
+
+    once_able(&node, &["secret", "rotate", "--canary", "1", "pw", "-"], b"two");
+    wait_until("one of them tries it", || reading("two") == 1);
+    assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
+    wait_until("all have it", || reading("two") == 3);
+    assert_eq!(labels(), "2 current\n1 previous\n");
+
+    node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad").said();
+    wait_until("it is taken back", || labels() == "3 pending\n2 current\n1 previous\n");
+    wait_until("another task is there in its place", || reading("two") == 4);
+    let failed = node.coffer(&["service", "ps", "web"]).said();
+    assert_eq!(failed.matches("non-zero exit (3)").count(), 1, "{failed}");
+    daemon.end();
+    node.assert_nothing_runs();
+}

@@ -1,0 +1,273 @@
+//! The README and the guides, typed as they stand there by somebody who has hosts of his own and nothing else. What is there in
+//! the place of systemd, `guides/host` says.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use tests::engine::Engine;
+use tests::hosts::{Hosts, on};
+use tests::node::clean;
+use tests::{Run, Scratch, binaries, wait_until};
+
+mod steps;
+
+use steps::{Step, Typed, read};
+
+/// Blocks that are not run, in all guides. Another one needs a good reason.
+const NOT_RUN_MAX: usize = 10;
+/// What a guide to containers has in its first comment.
+const CONTAINERS: &str = "\necho COFFERD_RUNNER=docker ";
+/// What all hosts of a guide print.
+const SCREEN: &str = "screen";
+/// A container that ends when it is told to, in the place of all images that guides name.
+const CONTAINER: &str = "trap 'exit 0' TERM; sleep 1000 & wait";
+
+/// The names and texts of all.
+fn guides() -> Vec<(String, String)> {
+    let root = binaries::source_tree();
+    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let guides = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
+    let named = |path: PathBuf| {
+        let name = path.file_name().unwrap().to_str().unwrap().to_owned();
+        (name, fs::read_to_string(path).unwrap())
+    };
+    guides.chain([root.join("README.md")]).map(named).collect()
+}
+
+/// The hosts that one guide is typed on.
+struct Desk {
+    name: String,
+    scratch: Scratch,
+    hosts: Hosts,
+    shells: Vec<Child>,
+}
+
+/// Starts a host's shell.
+fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) -> Child {
+    let script = binaries::source_tree().join("tests/tests/system/end_to_end/guides/host");
+    let socket = engine.map_or_else(|| PathBuf::from("/nowhere"), Engine::socket);
+    let mut shell = on(host, Path::new("unshare"));
+    shell.args(["--mount", "--uts", "bash"]).arg(script).arg(number.to_string());
+    shell.arg(binaries::folder()).arg(socket).current_dir(scratch.folder());
+    if let Some(client) = engine.map(Engine::client) {
+        let folder = Path::new(client.get_program()).parent().unwrap().display();
+        shell.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap()));
+    }
+    shell.env_remove("DOCKER_HOST").env_remove("DOCKER_CONFIG");
+    let screen = File::options().create(true).append(true).open(scratch.path(SCREEN)).unwrap();
+    shell.stdin(Stdio::piped()).stdout(screen.try_clone().unwrap()).stderr(screen);
+    shell.spawn().unwrap()
+}
+
+/// A word that ends in `...` stands for the last one on the screen that begins so: tokens and keys are copied from there.
+fn pasted(text: &str, screen: &str) -> String {
+    let paste = |word: &str| {
+        let start = word.trim_end().strip_suffix("...").filter(|start| start.len() > 3)?;
+        let shown = screen.split_whitespace().rev();
+        let found =
+            shown.filter(|shown| !shown.ends_with("...")).find(|shown| shown.starts_with(start))?;
+        Some(word.replace(word.trim_end(), found))
+    };
+    let words = text.split_inclusive(char::is_whitespace);
+    words.map(|word| paste(word).unwrap_or_else(|| word.to_owned())).collect()
+}
+
+impl Desk {
+    /// `None`, said aloud, where there can be no hosts.
+    fn new(name: String, count: usize, engine: Option<&Engine>) -> Option<Self> {
+        let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count)?);
+        let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);
+        let shells = (0..count).map(start).collect();
+        Some(Self { name, scratch, hosts, shells })
+    }
+
+    fn screen(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.scratch.path(SCREEN)).unwrap()).into_owned()
+    }
+
+    /// Types lines, and waits until all is done that they say.
+    fn types(&mut self, Typed { host, line, text }: &Typed) {
+        let place = format!("{}:{line}", self.name);
+        let file =
+            self.scratch.file(&format!("{place}@{host}"), pasted(text, &self.screen()).as_bytes());
+        let shell = &mut self.shells[host - 1];
+        writeln!(shell.stdin.as_mut().unwrap(), "{}", file.display()).unwrap();
+        let done = self.scratch.path(&format!("{place}@{host}.done"));
+        wait_until(&format!("{place} is done"), || {
+            assert!(
+                shell.try_wait().unwrap().is_none(),
+                "{place} fails: see the end of the screen"
+            );
+            done.exists()
+        });
+    }
+
+    /// Whether `coffer status` says that all is well, on each host that is in a cluster.
+    fn healths(&self) -> Vec<bool> {
+        let look = |shell: &Child| {
+            let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
+            let mut coffer = clean(&binaries::coffer());
+            let run = Run::of(coffer.arg("-H").arg(socket).arg("status"), b"");
+            matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("\nHealthy."))
+        };
+        self.shells.iter().filter_map(look).collect()
+    }
+
+    /// Waits until all hosts are healthy, or none is.
+    fn wait_for_health(&self, line: usize, is_healthy: bool) {
+        wait_until(&format!("{}:{line}: healthy: {is_healthy}", self.name), || {
+            let all = self.healths();
+            !all.is_empty() && all.iter().all(|one| *one) == is_healthy
+        });
+    }
+
+    /// Types the whole guide.
+    fn play(mut self, steps: &[Step]) {
+        for step in steps {
+            match step {
+                Step::File { name, text } => {
+                    self.scratch.file(name, text.as_bytes());
+                }
+                Step::Before(typed) => self.types(typed),
+                Step::Block { typed, is_healthy } => {
+                    self.types(typed);
+                    self.wait_for_health(typed.line, *is_healthy);
+                }
+                Step::NotRun { .. } => {}
+            }
+        }
+        for host in 1..=self.shells.len() {
+            self.types(&Typed { host, line: 0, text: "systemctl stop coffer".to_owned() });
+        }
+    }
+}
+
+impl Drop for Desk {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("{}:\n{}", self.name, self.screen());
+        }
+        // Whatever was started, and by whom: it is on these hosts.
+        for at in 0..self.shells.len() {
+            let pids = format!("ip netns pids {}", self.hosts.host(at));
+            let kill = format!("{pids} | xargs -r kill -9; {pids}");
+            let is_empty =
+                || Run::of(clean(Path::new("sh")).args(["-c", &kill]), b"").stdout.is_empty();
+            let mut looks = 0..500;
+            while looks.next().is_some() && !is_empty() {
+                thread::sleep(Duration::from_millis(10));
+            }
+        }
+        for shell in &mut self.shells {
+            shell.wait().ok();
+        }
+    }
+}
+
+/// Types the guides to containers, or all others, at one time: whoever types waits most of it.
+fn type_guides(engine: Option<&Engine>) {
+    let wanted = |(_, text): &(String, String)| text.contains(CONTAINERS) == engine.is_some();
+    let mut desks = Vec::new();
+    for (name, text) in guides().into_iter().filter(wanted) {
+        let steps = read(&text);
+        let Some(count) = steps.iter().filter_map(Step::typed).map(|typed| typed.host).max() else {
+            continue;
+        };
+        let Some(desk) = Desk::new(name, count, engine) else { return };
+        desks.push((desk, steps));
+    }
+    assert!(desks.len() > 2, "they are found");
+    thread::scope(|scope| {
+        for (desk, steps) in desks {
+            scope.spawn(move || desk.play(&steps));
+        }
+    });
+}
+
+#[test]
+fn the_guides_hold_as_they_are_typed() {
+    type_guides(None);
+}
+
+/// Words like `nginx:1.27`.
+fn images(text: &str) -> BTreeSet<&str> {
+    let is_part = |letter: char| letter.is_ascii_alphanumeric() || "./:_-".contains(letter);
+    let is_image = |word: &&str| {
+        word.rsplit_once(':').is_some_and(|(name, tag)| {
+            let is_name = name.starts_with(|first: char| first.is_ascii_lowercase());
+            let is_tag =
+                tag.starts_with(|first: char| first.is_ascii_digit()) && !tag.contains('/');
+            is_name && !name.contains(':') && is_tag
+        })
+    };
+    text.split(|letter: char| !is_part(letter)).filter(is_image).collect()
+}
+
+#[test]
+fn the_guides_to_containers_hold_as_they_are_typed() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(image) = engine.image() else { return };
+    let docker = |args: &[&str]| {
+        let mut docker = engine.client();
+        docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
+        Run::of(docker.args(args), b"").word()
+    };
+    let container = docker(&["create", image, "sh", "-c", CONTAINER]);
+    let texts: Vec<String> = guides().into_iter().map(|(_, text)| text).collect();
+    let texts = texts.iter().filter(|text| text.contains(CONTAINERS));
+    for image in texts.flat_map(|text| images(text)).collect::<BTreeSet<_>>() {
+        docker(&["commit", &container, image]);
+    }
+    docker(&["rm", &container]);
+    type_guides(Some(&engine));
+}
+
+/// Each says why, and tests that are named there are there.
+#[test]
+fn few_blocks_of_the_guides_are_not_run() {
+    let mut all = Vec::new();
+    for (name, text) in guides() {
+        for step in read(&text) {
+            let Step::NotRun { line, why } = step else { continue };
+            for test in why.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
+                let mut grep = clean(Path::new("grep"));
+                grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);
+                let found = Run::of(grep.current_dir(binaries::source_tree()), b"");
+                assert_eq!(found.code, Some(0), "{name}:{line} names {test}, which is not there");
+            }
+            all.push(format!("{name}:{line}: {why}"));
+        }
+    }
+    println!("{}", all.join("\n"));
+    assert!(all.len() <= NOT_RUN_MAX, "{} blocks are not run:\n{}", all.len(), all.join("\n"));
+}
+
+/// Those between the lines, with their flags.
+#[test]
+fn commands_that_the_guides_name_are_there() {
+    let mut wrong = Vec::new();
+    for (name, text) in guides() {
+        let prose: String = text.split("```").step_by(2).collect();
+        let named =
+            prose.split('`').skip(1).step_by(2).filter(|named| named.starts_with("coffer "));
+        // There the words are those that keys are derived from.
+        for named in named.filter(|_| name != "formats.md") {
+            let words = named.split_whitespace().skip(1).take_while(|word| *word != "--");
+            let words = words.map(|word| word.trim_matches('\''));
+            let words: Vec<&str> = words.filter(|word| word.is_ascii()).collect();
+            let command = words.iter().take_while(|word| !word.starts_with('-'));
+            let help = Run::of(clean(&binaries::coffer()).args(command).arg("--help"), b"");
+            let mut flags = words.iter().filter(|word| word.starts_with("--"));
+            let is_known = |flag: &&str| help.stdout.contains(flag.split('=').next().unwrap());
+            if help.code != Some(0) || !flags.all(is_known) {
+                wrong.push(format!("{name}: {named}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

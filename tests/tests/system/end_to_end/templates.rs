@@ -1,0 +1,64 @@
+//! Values that are filled in for each task.
+
+use serde_json::Value;
+use tests::Node;
+
+use crate::end_to_end::delivery::once_able;
+
+#[test]
+fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("pw", b"one");
+    let url = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
+    let create = ["config", "create", "--template-driver", "golang", "app", "-"];
+    once_able(&node, &create, url);
+    let shown: Value =
+        serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).said()).unwrap();
+    assert_eq!(shown[0]["Spec"]["Templating"]["Name"], "golang");
+
+    let follow = "uname -n; while :; do now=$(cat /run/configs/app); \
+         [ \"$now\" = \"$old\" ] || echo \"$now\"; old=$now; sleep 0.05; done";
+    let mut service = vec!["service", "create", "-d", "--name", "web", "--replicas", "2"];
+    service.extend(["--secret", "source=pw,target=password", "--config", "app"]);
+    service.extend([
+        "--env",
+        "WHO={{.Service.Name}}",
+        "--hostname",
+        "{{.Service.Name}}-{{.Task.Slot}}",
+    ]);
+    service.extend(["--", "sh", "-c", follow]);
+    node.coffer(&service).said();
+    let host = rustix::system::uname();
+    let host = host.nodename().to_str().unwrap();
+    for slot in ["1", "2"] {
+        // What another variable gives is taken as it stands there, as in Swarm.
+        let line = format!("url=db://{{{{.Service.Name}}}}:one@{host}/{slot}");
+        node.logs_with("web", &line);
+        node.logs_with("web", &format!("web-{slot}\n"));
+    }
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.logs_with("web", &format!(":two@{host}/1"));
+
+    let broken = "line 1 of a template: there is no such function";
+    let rotate = node.coffer_reading(&["config", "rotate", "app", "-"], b"{{hunter2}}");
+    rotate.refused_by_daemon(broken);
+    let create = ["secret", "create", "--template-driver", "golang", "other", "-"];
+    node.coffer_reading(&create, b"{{hunter2}}").refused_by_daemon(broken);
+    let create = ["secret", "create", "--template-driver", "bogus", "other", "-"];
+    let refused = node.coffer_reading(&create, b"x");
+    refused.refused_by_daemon("there is one template driver: golang");
+
+    // Nothing of a template that cannot be filled in is told, but where it is wrong.
+    let create = ["secret", "create", "--template-driver", "golang", "lost", "-"];
+    node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").said();
+    node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
+        .said();
+    tests::wait_until("the task says why it does not start", || {
+        let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).said();
+        assert!(!said.contains("hunter"), "{said}");
+        said.contains("secret lost: line 2 of a template: no secret of the task has this target")
+    });
+    daemon.end();
+    node.assert_nothing_runs();
+}

@@ -1,0 +1,175 @@
+//! A stock Docker Engine as a worker of managers that run `cofferd`: it speaks as it always does.
+
+mod client;
+mod images;
+mod import;
+mod mixed;
+mod real_stacks;
+mod stacks;
+mod suites;
+mod swarm;
+mod troubled;
+mod tutorial;
+mod volumes;
+
+use images::{containers, states};
+use serde_json::Value;
+use tests::engine::Engine;
+use tests::{Node, cluster, faketime, skipped, wait_for, wait_until};
+
+const DAY: i64 = 86_400;
+const PORT: u16 = 2377;
+
+/// The manager that the engine is to find, on an address that it reaches.
+fn manager(engine: &Engine) -> Option<Node> {
+    Some(Node::for_test()?.listening_at(&engine.host(PORT)))
+}
+
+fn inspect(by: &Node, id: &str) -> Value {
+    let said = by.coffer(&["node", "inspect", id]).said();
+    let all: Value = serde_json::from_str(&said).expect("it is JSON");
+    all[0].clone()
+}
+
+/// The only worker that a manager lists: its ID.
+fn worker(by: &Node) -> Option<String> {
+    let format = "{{.ID}} {{.ManagerStatus}}";
+    let lines = by.coffer(&["node", "ls", "--format", format]).stdout;
+    let mut ids = lines.lines().filter_map(|line| line.strip_suffix(' '));
+    ids.next().map(str::to_owned)
+}
+
+#[test]
+fn an_engine_joins_as_a_worker_and_is_shown_drained_and_removed() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = manager(&engine) else { return };
+    let daemon = node.start_cluster();
+    let refused = engine.join(&engine.host(PORT), &cluster::token(&node, "manager"));
+    assert!(refused.body.contains("a Docker Engine is a worker here"), "{refused:?}");
+    assert_eq!(worker(&node), None, "nothing was issued, and there is no record");
+    let left = engine.leave();
+    assert!([200, 503].contains(&left.status), "{left:?}");
+    let token = cluster::token(&node, "worker");
+    let joined = engine.join(&engine.host(PORT), &token);
+    assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
+    let id = wait_for("it is listed", || worker(&node));
+    cluster::wait_listed(&node, &id, "Ready");
+    assert_eq!(engine.swarm()["NodeID"], id.as_str());
+    let record = inspect(&node, &id);
+    let described = &record["Description"];
+    let version = described["Engine"]["EngineVersion"].as_str().unwrap_or_default();
+    assert!(version.starts_with(|first: char| first.is_ascii_digit()), "{record}");
+    assert_eq!(described["Engine"]["Labels"]["shelf"], "3", "{record}");
+    assert_eq!(described["Platform"]["OS"], "linux", "{record}");
+    assert_eq!(record["Spec"]["Role"], "worker");
+    // It follows a rotation of the root, like any other node.
+    let rotated = node.coffer(&["swarm", "ca", "--rotate"]);
+    assert!(rotated.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotated:?}");
+    cluster::wait_listed(&node, &id, "Ready");
+    let kinds = node.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).said();
+    assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
+    let promoted = node.coffer(&["node", "promote", &id]);
+    assert!(promoted.stderr.contains("is a Docker Engine"), "{promoted:?}");
+    node.coffer(&["node", "update", "--availability", "drain", &id]).said();
+    assert_eq!(inspect(&node, &id)["Spec"]["Availability"], "drain");
+    let kept = node.coffer(&["node", "rm", &id]);
+    assert!(kept.stderr.contains("is not down and can't be removed"), "{kept:?}");
+    node.coffer(&["node", "rm", "--force", &id]).said();
+    wait_until("it is refused", || engine.log().contains("may not make this call"));
+    assert_eq!(worker(&node), None);
+    assert_eq!(engine.leave().status, 200);
+    // As somebody else. The token changed with the root.
+    let token = cluster::token(&node, "worker");
+    assert_eq!(engine.join(&engine.host(PORT), &token).status, 200);
+    let again = wait_for("it is listed", || worker(&node));
+    assert_ne!(again, id);
+    daemon.end();
+}
+
+/// Issued by a manager whose clock was 75 days behind, the certificate is four fifths through its life: the engine
+/// renews it as it would any other day, and goes on over new connections.
+#[test]
+fn an_engine_renews_its_certificate() {
+    let Some(engine) = Engine::for_test() else { return };
+    if faketime::library().is_none() {
+        return skipped("needs libfaketime: another time of day");
+    }
+    let Some(node) = manager(&engine) else { return };
+    let node = {
+        let environment = faketime::environment(&node).expect("it is there");
+        node.with_environment(environment)
+    };
+    faketime::step(&node, -75 * DAY);
+    let _daemon = node.start_cluster();
+    let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
+    assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
+    let id = wait_for("it is listed", || worker(&node));
+    cluster::wait_listed(&node, &id, "Ready");
+    let end = || inspect(&node, &id)["CertificateEnd"].as_u64().unwrap_or_default();
+    let first = end();
+    faketime::step(&node, 0);
+    wait_until("it has a newer certificate", || end() > first + 70 * DAY.unsigned_abs());
+    cluster::wait_listed(&node, &id, "Ready");
+}
+
+/// Says what it reads, and ends when it is told to.
+const READER: &str = "echo reads $(cat /run/secrets/pw) $(cat /etc/conf) $(cat /plain) $A; trap 'exit 0' TERM; \
+    while :; do sleep 0.1; done";
+
+#[test]
+fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(image) = engine.image() else { return };
+    let Some(node) = manager(&engine) else { return };
+    let daemon = node.start_cluster();
+    let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
+    assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
+    let id = wait_for("it is listed", || worker(&node));
+    cluster::wait_listed(&node, &id, "Ready");
+    node.secret("pw", b"one");
+    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").said();
+    node.coffer_reading(&["config", "create", "plain", "-"], b"plain").said();
+    let grants =
+        ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
+    let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
+    let all = [&create[..], &grants, &[image, "sh", "-c", READER]].concat();
+    wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+    node.logs_with("web", "reads one port=1 plain web");
+    wait_until("it is well", || states(&node, "web").starts_with("Running"));
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.logs_with("web", "reads two port=1 plain web");
+    let running = || {
+        let running = |container: &Value| container["State"] == "running";
+        containers(&engine).into_iter().filter(running).count()
+    };
+    wait_until("the new one alone runs", || running() == 1);
+    let holders = node.coffer(&["secret", "versions", "pw"]).said();
+    assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
+    // What it says of an end is shown as for any other task.
+    let once = ["service", "create", "-d", "--restart-condition", "none", "--name", "code"];
+    node.coffer(&[&once[..], &[image, "sh", "-c", "echo last words; exit 3"]].concat()).said();
+    wait_until("it failed", || states(&node, "code").contains("task: non-zero exit (3)"));
+    node.logs_with("code", "last words");
+    // It takes a terminal and a log driver, and says which container a task has.
+    let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
+    node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
+        .said();
+    let container = wait_for("its container is known", || {
+        let shown = node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).said();
+        Some(shown.trim().to_owned()).filter(|id| !id.is_empty())
+    });
+    let known = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
+    assert!(known.contains(r#""Tty":true"#) && known.contains(r#""Type":"local""#), "{known}");
+    node.coffer(&["service", "rm", "tty"]).said();
+    // A command of the nodes is nothing for it.
+    node.coffer(&["node", "update", "--availability", "drain", &id]).said();
+    wait_until("nothing runs there", || running() == 0);
+    node.coffer(&["node", "update", "--availability", "active", &id]).said();
+    wait_until("it is back", || states(&node, "web").starts_with("Running"));
+    node.coffer(&["service", "rm", "web", "code"]).said();
+    wait_until("nothing is left", || containers(&engine).is_empty());
+    let tasks = || node.coffer(&["node", "ps", "-q", &id]).said();
+    wait_until("nor any word of it", || tasks().is_empty());
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "pw"]).said();
+    daemon.end();
+}

@@ -1,0 +1,61 @@
+//! `coffer import docker`: what a real swarm has is read out of a service that is gone afterwards.
+
+use serde_json::{Value, json};
+use tests::engine::Engine;
+use tests::{Node, wait_until};
+
+use crate::engine::images::containers;
+
+/// `correct horse`
+const VALUE: &str = "Y29ycmVjdCBob3JzZQ==";
+
+fn make(engine: &Engine, path: &str, body: &Value) {
+    let made = engine.call("POST", path, &body.to_string()).expect("it answers");
+    assert!([200, 201].contains(&made.status), "{path}: {made:?}");
+}
+
+#[test]
+fn secrets_of_an_old_swarm_are_imported_and_no_service_stays() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(image) = engine.image() else { return };
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let address = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": engine.address()});
+    make(&engine, "/swarm/init", &address);
+    let labels = json!({"env": "prod"});
+    let secret = json!({"Name": "db-password", "Labels": labels, "Data": VALUE});
+    make(&engine, "/secrets/create", &secret);
+    let template = json!({"Name": "filled", "Data": VALUE, "Templating": {"Name": "golang"}});
+    make(&engine, "/secrets/create", &template);
+    make(&engine, "/configs/create", &json!({"Name": "web", "Data": VALUE}));
+    let socket = format!("unix://{}", engine.socket().display());
+    let import = |args: &[&str]| {
+        let own =
+            ["import", "docker", "--docker-host", &socket, "--format", "{{.Source}}: {{.Result}}"];
+        node.coffer(&[&own[..], args].concat())
+    };
+    let assert_nothing_is_left = || {
+        let services = engine.call("GET", "/services", "").expect("it answers");
+        assert_eq!(services.body.trim(), "[]");
+        wait_until("its container is gone", || containers(&engine).is_empty());
+    };
+    // Nobody has such an image.
+    let failed = import(&["--image", "box:none", "db-password"]);
+    assert_eq!((failed.code, failed.stdout.as_str()), (Some(1), "secret db-password: failed\n"));
+    assert_nothing_is_left();
+    let run = import(&["--image", image, "--configs"]);
+    let lines = "config web: created\nsecret filled: failed\nsecret db-password: created\n";
+    assert_eq!((run.code, run.stdout.as_str()), (Some(1), lines), "{run:?}\n{}", engine.log());
+    assert_nothing_is_left();
+    let labelled = node.coffer(&["secret", "ls", "-f", "label=env=prod", "--format", "{{.Name}}"]);
+    assert_eq!(labelled.said(), "db-password\n");
+    for class in ["secret db-password", "config web"] {
+        let (class, name) = class.split_once(' ').expect("two words");
+        let again = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
+        assert_eq!(again.said(), format!("{name} has this value already: nothing was changed\n"));
+    }
+    // Neither a log nor anything else of the engine has it in the clear.
+    let folder = engine.socket().parent().expect("it is in one").display().to_string();
+    engine.inside(&format!("! grep -rqs 'correct horse' {folder}/data"));
+    daemon.end();
+}

@@ -1,0 +1,210 @@
+//! Compose files as people have them (`tests/stacks`), with Debian's WordPress, MariaDB, PostgreSQL, Apache and nginx in
+//! their images.
+//!
+//! `COFFER_STACKS=1 cargo test -p tests --test system three_stacks -- --nocapture`
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use tests::engine::Engine;
+use tests::packages::debian_image;
+use tests::{Node, Run, binaries, http, skipped, wait_until_none};
+
+/// What the entry points need.
+const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
+const BASES: [(&str, &[&str]); 4] = [
+    ("mariadb", &["mariadb-server"]),
+    ("postgres", &["postgresql"]),
+    ("php", &["apache2", "libapache2-mod-php", "php-mysql", "php-pgsql", "wordpress"]),
+    ("nginx", &["nginx"]),
+];
+/// The name of each image, its base, and the signal that stops its program.
+const IMAGES: [(&str, &str, &str); 5] = [
+    ("mariadb", "mariadb", "SIGTERM"),
+    ("postgres", "postgres", "SIGINT"),
+    ("php", "php", "SIGWINCH"),
+    ("wordpress", "php", "SIGWINCH"),
+    ("nginx", "nginx", "SIGQUIT"),
+];
+const PASSWORD: &str = "correct-horse";
+/// WordPress's first form.
+const INSTALL: &str = "weblog_title=Shop&user_name=admin&admin_email=admin@example.com\
+    &admin_password=a-b-c-d-e&admin_password2=a-b-c-d-e";
+
+/// A folder of `tests/stacks`. Its change is that each `alpha` in its files becomes `beta`.
+struct Stack {
+    name: &'static str,
+    page: &'static str,
+    /// What the page has before the change, and after it.
+    answers: [&'static [&'static str]; 2],
+}
+
+const STACKS: [Stack; 3] = [
+    Stack {
+        name: "wordpress",
+        page: "/?rest_route=/",
+        answers: [&["\"name\":\"Shop\"", "alpha.example"], &["\"name\":\"Shop\"", "beta.example"]],
+    },
+    Stack {
+        name: "postgres",
+        page: "/",
+        answers: [&["stored alpha, now alpha"], &["stored alpha, now beta"]],
+    },
+    Stack {
+        name: "nginx",
+        page: "/",
+        answers: [&["release alpha, a key of 13 bytes"], &["release beta, a key of 13 bytes"]],
+    },
+];
+
+/// A manager with its engine, and the client that deploys.
+struct Machine<'a> {
+    engine: &'a Engine,
+    node: &'a Node,
+    client: &'static str,
+}
+
+fn files() -> PathBuf {
+    binaries::source_tree().join("tests/stacks")
+}
+
+#[track_caller]
+fn succeeded(command: &mut Command) -> String {
+    let run = Run::of(command, b"");
+    assert_eq!(run.code, Some(0), "{command:?}: {run:?}");
+    run.stdout
+}
+
+/// Docker's client, at the engine itself.
+fn docker(engine: &Engine, line: &str) -> String {
+    let host = format!("unix://{}", engine.socket().display());
+    succeeded(engine.client().env("DOCKER_HOST", host).current_dir(files()).args(line.split(' ')))
+}
+
+fn wait_empty(what: &str, list: impl Fn() -> String) {
+    wait_until_none(what, || list().lines().map(str::to_owned).collect());
+}
+
+fn build_images(engine: &Engine) {
+    for (name, packages) in BASES {
+        let root = debian_image(&format!("image-{name}"), &[&TOOLS, packages].concat());
+        let mut import = Command::new("sh");
+        import.args(["-ec", r#"tar -c . | "$0" -H "unix://$1" import - "base/$2""#]);
+        import.arg(engine.client().get_program()).arg(engine.socket()).arg(name);
+        succeeded(import.current_dir(root.expect("Debian's packages can be downloaded")));
+    }
+    for (name, base, signal) in IMAGES {
+        let args = format!("BASE=base/{base} --build-arg NAME={name} --build-arg SIGNAL={signal}");
+        docker(engine, &format!("build --tag {name}:debian --build-arg {args} image"));
+    }
+}
+
+impl Stack {
+    /// Writes its files, with this word for each `alpha`, and those of its secrets.
+    fn write(&self, folder: &Path, release: &str) {
+        fs::create_dir_all(folder).unwrap();
+        for file in fs::read_dir(files().join(self.name)).unwrap().flatten() {
+            let text = fs::read_to_string(file.path()).unwrap().replace("alpha", release);
+            fs::write(folder.join(file.file_name()), text).unwrap();
+        }
+        for secret in ["db_password.txt", "api_key.txt"] {
+            fs::write(folder.join(secret), PASSWORD).unwrap();
+        }
+    }
+}
+
+impl Machine<'_> {
+    /// The client, at Coffer's socket.
+    fn run(&self, folder: &Path, line: &str) -> String {
+        let host = format!("unix://{}", self.node.socket().display());
+        let mut client = match self.client {
+            "coffer" => self.node.coffer_command(&[]),
+            _ => self.engine.client(),
+        };
+        succeeded(client.env("DOCKER_HOST", host).current_dir(folder).args(line.split(' ')))
+    }
+
+    /// Waits until the published port answers this request with all these texts.
+    fn wait_answered(&self, request: &str, body: &str, texts: &[&str]) {
+        let address = format!("{}:8080", self.engine.address());
+        let request = format!(
+            "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+             Content-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        wait_until_none(&format!("answers without {texts:?}"), || {
+            let answer = http::exchange(&address, request.as_bytes());
+            let answer = answer.unwrap_or_else(|error| error.to_string());
+            if texts.iter().all(|text| answer.contains(text)) {
+                return Vec::new();
+            }
+            vec![answer, self.node.coffer(&["stack", "ps", "--no-trunc", "shop"]).stdout]
+        });
+    }
+
+    fn life_of(&self, stack: &Stack) {
+        let folder = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
+        let (run, page) = (|line: &str| self.run(&folder, line), format!("GET {}", stack.page));
+        stack.write(&folder, "alpha");
+        run("stack deploy -c compose.yml shop");
+        if stack.name == "wordpress" {
+            self.wait_answered("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
+        }
+        self.wait_answered(&page, "", stack.answers[0]);
+        if stack.name == "nginx" {
+            self.assert_logging(&folder);
+        }
+        stack.write(&folder, "beta");
+        run("stack deploy -c compose.yml shop");
+        wait_empty("old databases", || docker(self.engine, "ps -q -f label=release=alpha"));
+        self.wait_answered(&page, "", stack.answers[1]);
+        run("stack rm shop");
+        for list in ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"] {
+            wait_empty(list, || docker(self.engine, list));
+        }
+        for kind in ["service", "secret", "config"] {
+            wait_empty(kind, || run(&format!("{kind} ls --format {{{{.Name}}}}")));
+        }
+        // As in Docker, data outlives its stack.
+        let volumes = docker(self.engine, "volume ls -q");
+        assert_eq!(volumes.lines().count(), usize::from(stack.name != "nginx"), "{volumes}");
+        docker(self.engine, "volume prune --force");
+    }
+
+    /// The engine was told of `logging:`, and the swarm has the output all the same.
+    fn assert_logging(&self, folder: &Path) {
+        let config = |service: &str| {
+            let found = docker(self.engine, &format!("ps -q -f name=shop_{service}"));
+            let container = found.lines().next().expect("it runs").to_owned();
+            docker(self.engine, &format!("inspect -f {{{{.HostConfig.LogConfig}}}} {container}"))
+        };
+        assert_eq!(config("proxy"), "{json-file map[max-file:3 max-size:10m]}\n");
+        assert!(config("app").starts_with("{local "), "{}", config("app"));
+        tests::wait_until("nginx's access log is there", || {
+            self.run(folder, "service logs shop_proxy").contains("\"GET / HTTP/1.0\" 200")
+        });
+    }
+}
+
+#[test]
+fn three_stacks_of_real_programs_deploy_answer_change_and_go_away() {
+    if std::env::var_os("COFFER_STACKS").is_none() {
+        return skipped("a long run: set COFFER_STACKS=1");
+    }
+    let engine = Engine::with_networks().expect("an engine runs here");
+    build_images(&engine);
+    let node = Node::for_test().expect("this is root").with_address();
+    let node = node.with_environment(engine.environment());
+    let daemon = node.start_cluster();
+    for client in ["coffer", "docker"] {
+        for stack in &STACKS {
+            let start = Instant::now();
+            println!("{client} stack deploy: {}", stack.name);
+            Machine { engine: &engine, node: &node, client }.life_of(stack);
+            println!("  answered, changed and gone in {} s", start.elapsed().as_secs());
+        }
+    }
+    daemon.end();
+}

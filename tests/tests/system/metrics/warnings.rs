@@ -1,0 +1,176 @@
+//! The rows of `tests/src/warnings.rs`: each state is made for real, and every kind of node is asked, for a while. Afterwards
+//! nobody tells of it any more.
+
+mod alone;
+mod audit;
+mod disks;
+mod doctor;
+mod forced;
+mod losses;
+mod services;
+mod slow;
+mod stored;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tests::cluster::{join, token};
+use tests::http::try_ask;
+use tests::node::own_address;
+use tests::warnings::{WARNINGS, Warning};
+use tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
+
+use crate::metrics::alerts::Pages;
+
+/// How long a warning has to stay.
+const LASTS: Duration = Duration::from_secs(1);
+
+/// A node that is asked for its screen and its page.
+struct Watched<'a> {
+    node: &'a Node,
+    metrics: String,
+    daemon: RefCell<Option<Daemon<'a>>>,
+    pages: RefCell<Pages>,
+    since: Instant,
+}
+
+impl<'a> Watched<'a> {
+    /// Starts the daemon of a node, with more arguments.
+    #[track_caller]
+    fn start(node: &'a Node, args: &[&str]) -> Self {
+        let one = Self {
+            node,
+            metrics: own_address(),
+            daemon: RefCell::default(),
+            pages: RefCell::default(),
+            since: Instant::now(),
+        };
+        one.again(args);
+        one
+    }
+
+    /// Starts it once more.
+    #[track_caller]
+    fn again(&self, args: &[&str]) {
+        let mut command = self.node.cofferd();
+        command.args(["--metrics-addr", &self.metrics]).args(args);
+        self.daemon.replace(Some(Daemon::start(self.node, command)));
+    }
+
+    fn kill(&self) {
+        self.daemon.take().expect("it runs").kill();
+    }
+
+    fn end(&self) {
+        self.daemon.take().expect("it runs").end();
+    }
+
+    /// What it warns of, with the cure and whether it is urgent. Its exit code says whether it is healthy.
+    #[track_caller]
+    fn warnings(&self) -> Vec<(String, bool)> {
+        let run = self.node.coffer(&["status", "--format", "json"]);
+        let status: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
+        let given = status["Warnings"].as_array().cloned().unwrap_or_default();
+        let warnings = given.iter().map(|one| {
+            assert!(one["Cure"].as_str().is_some_and(|cure| !cure.is_empty()), "{run:?}");
+            (one["Text"].as_str().unwrap_or_default().to_owned(), one["Urgent"] == true)
+        });
+        let warnings: Vec<_> = warnings.collect();
+        let is_urgent = warnings.iter().any(|(_, is_urgent)| *is_urgent);
+        assert_eq!(run.code, Some(if is_urgent { 2 } else { 0 }), "{run:?}");
+        warnings
+    }
+
+    fn gives(&self, row: &Warning) -> bool {
+        self.warnings().iter().any(|(text, urgent)| row.is(text) && *urgent == row.is_urgent)
+    }
+
+    /// Whether `coffer doctor` says the same there.
+    fn finds(&self, row: &Warning) -> bool {
+        let state_dir = self.node.state_dir();
+        let state_dir = state_dir.to_str().expect("paths of tests are text");
+        let run = self.node.coffer(&["doctor", "--format", "json", "--state-dir", state_dir]);
+        let found: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
+        let grade = if row.is_urgent { "bad" } else { "poor" };
+        found["Findings"].as_array().is_some_and(|all| {
+            all.iter().any(|one| {
+                one["Grade"] == grade && row.is(one["Found"].as_str().unwrap_or_default())
+            })
+        })
+    }
+
+    /// The alerts that its page gives now.
+    fn alerts(&self) -> Vec<String> {
+        let page = try_ask(&self.metrics, "/metrics").map(|answer| answer.body);
+        // By the node's own clock, which a test may have moved.
+        let now = faketime::now(self.node);
+        let mut pages = self.pages.borrow_mut();
+        pages.add(now, page);
+        pages.firing()
+    }
+
+    /// The same, but for what this machine's own disk may be to blame for.
+    fn alerts_of_ours(&self) -> Vec<String> {
+        let mut alerts = self.alerts();
+        alerts.retain(|alert| alert != "CofferDiskSlow");
+        alerts
+    }
+}
+
+/// Returns once all of these tell of it, with its alerts, and went on doing so for a while.
+#[track_caller]
+fn told(text: &str, by: &[&Watched<'_>]) {
+    let row = Warning::of(text);
+    let is_told = || by.iter().all(|one| one.gives(row));
+    wait_until(row.text, is_told);
+    let unhealthy = row.is_urgent.then_some("CofferUnhealthy");
+    let expected: BTreeSet<&str> = row.alerts.iter().copied().chain(unhealthy).collect();
+    wait_until(&format!("{}: {expected:?}", row.text), || {
+        let firing: BTreeSet<_> = by.iter().flat_map(|one| one.alerts()).collect();
+        expected.iter().all(|alert| firing.contains(*alert))
+    });
+    wait_until_lasting(row.text, LASTS, is_told);
+    wait_until(&format!("the doctor: {}", row.text), || by.iter().all(|one| one.finds(row)));
+    wait_until("all give the same warnings", || {
+        let all: BTreeSet<_> = by.iter().map(|one| kinds(one)).collect();
+        all.len() == 1
+    });
+}
+
+/// The rows of what it warns of.
+#[track_caller]
+fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
+    let row = |text: &str| {
+        let row = WARNINGS.iter().find(|row| row.is(text));
+        row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
+    };
+    one.warnings().iter().map(|(text, _)| row(text)).collect()
+}
+
+/// Returns once none of these tells of it any more.
+#[track_caller]
+fn cured(text: &str, by: &[&Watched<'_>]) {
+    let row = Warning::of(text);
+    wait_until(&format!("no more: {}", row.text), || !by.iter().any(|one| one.gives(row)));
+}
+
+/// A cluster of these, the first of which founds it.
+#[track_caller]
+fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<Watched<'a>> {
+    let all: Vec<_> = nodes.iter().map(|node| Watched::start(node, args)).collect();
+    unite(nodes);
+    all
+}
+
+/// Makes nodes that run one cluster.
+#[track_caller]
+fn unite(nodes: &[Node]) {
+    nodes[0].coffer(&["swarm", "init"]).said();
+    let token = token(&nodes[0], "manager");
+    for node in &nodes[1..] {
+        join(node, &nodes[0], &token).said();
+    }
+    wait_until("all vote", || tests::cluster::voters(&nodes[0]) == nodes.len());
+}
