@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::node::is_root;
 use crate::scratch::random_number;
-use crate::wait::{skipped, wait_for};
+use crate::wait::{skipped, wait_for, wait_until};
 
 /// Some of them, until this goes.
 pub struct Hosts {
@@ -42,7 +42,16 @@ impl Hosts {
             ip(&format!("-n {host} link set eth0 up"));
             ip(&format!("-n {host} link set lo up"));
         }
+        // The kernel takes up new links when it finds the time.
+        (0..count).for_each(|at| wait_until("a host reaches this one", || hosts.is_connected(at)));
         Some(hosts)
+    }
+
+    /// By the answer to ARP, which no firewall of this host drops.
+    fn is_connected(&self, at: usize) -> bool {
+        let mut bash = on(&self.host(at), Path::new("bash"));
+        bash.arg("-c").arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside()));
+        String::from_utf8_lossy(&bash.output().expect("ip is there").stdout).contains("lladdr")
     }
 
     /// One network of the block for tests between networks. The kernel takes a name only once.
