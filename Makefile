@@ -9,7 +9,7 @@
 #                       apt install gcc-aarch64-linux-gnu
 # PROGRAMS=DIR          installs these programs, not those of the release build
 
-PREFIX ?= /usr/local
+PREFIX = /usr/local
 
 # What Debian calls this machine and the one that the programs are for; and what Rust calls the latter, if it is another.
 own := $(shell dpkg --print-architecture 2>/dev/null)
