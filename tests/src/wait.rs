@@ -92,6 +92,6 @@ pub fn skipped(reason: &str) {
     let thread = thread::current();
     let name = thread.name().and_then(|name| name.rsplit("::").next());
     let test = name.unwrap_or("a thread without a name");
-    // A closed standard error leaves nobody to tell.
-    writeln!(std::io::stderr(), "SKIPPED: {test}: {reason}").ok();
+    // In one piece, since others write, too. A closed standard error leaves nobody to tell.
+    std::io::stderr().write_all(format!("SKIPPED: {test}: {reason}\n").as_bytes()).ok();
 }
