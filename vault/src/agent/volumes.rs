@@ -87,6 +87,8 @@ struct Inner {
     alone: BTreeMap<String, Instant>,
     /// Services of which this node has tasks, also ended ones: the next may be due. Not known before the cluster says it.
     assigned: Option<BTreeSet<String>>,
+    /// Tasks from before their service became strict: what they read until they end is not shown any more.
+    refused: BTreeSet<TaskId>,
     /// Tasks whose logs are to say who reads their volume.
     keepers: BTreeMap<TaskId, Keeper>,
 }
@@ -172,6 +174,9 @@ impl Volumes {
     /// A task reads these files from now on.
     pub(crate) fn tell(&self, service: &str, task: TaskId, files: Vec<File>) {
         let mut inner = self.inner.lock();
+        if inner.refused.contains(&task) {
+            return;
+        }
         let tasks = inner.read.entry(service.to_owned()).or_default();
         match tasks.iter_mut().find(|(known, _)| *known == task) {
             Some((_, known)) => *known = files,
@@ -193,6 +198,7 @@ impl Volumes {
     pub(crate) fn ended(&self, service: &str, task: TaskId) {
         let mut inner = self.inner.lock();
         inner.keepers.remove(&task);
+        inner.refused.remove(&task);
         let Some(tasks) = inner.read.get_mut(service) else { return };
         tasks.retain(|(known, _)| *known != task);
         if tasks.is_empty() {
@@ -204,7 +210,10 @@ impl Volumes {
 
     /// Nobody but its tasks is to read what this service has.
     pub(crate) fn refuse(&self, service: &str) {
-        self.inner.lock().take(service);
+        let mut inner = self.inner.lock();
+        let earlier = inner.read.remove(service).into_iter().flatten();
+        inner.refused.extend(earlier.map(|(task, _)| task));
+        inner.take(service);
     }
 
     /// The cluster has given this node tasks of these services, and of no others.
@@ -328,6 +337,19 @@ impl Volumes {
 mod tests {
     use super::*;
     use crate::testing;
+
+    #[test]
+    fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
+        let folder = testing::folder();
+        let volumes = Volumes::without_engine(folder.path(), folder.path());
+        let [old, new] = [1, 2].map(|n| TaskId::from_entropy([n; 17]));
+        volumes.tell("web", old, Vec::new());
+        volumes.refuse("web");
+        volumes.tell("web", old, Vec::new());
+        assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
+        volumes.tell("web", new, Vec::new());
+        assert!(volumes.inner.lock().has("web"), "the service is not strict any more");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_task_is_waited_for_only_where_one_may_come() {
