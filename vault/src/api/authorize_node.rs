@@ -167,7 +167,8 @@ impl Known {
     pub(super) fn by(manager: &Manager) -> Self {
         let consensus = manager.consensus();
         let cluster = manager.membership().cluster;
-        Self { cluster, view: consensus.view(), trust: consensus.trusted().trust() }
+        // In this order, as in `TrustedManagers::raft_id`.
+        Self { cluster, trust: consensus.trusted().trust(), view: consensus.view() }
     }
 
     /// The node that proved this, and its key, if that is its newest one and the record has others still.

@@ -56,7 +56,9 @@ impl TrustedManagers {
 
     /// The Raft ID of the manager that proved this.
     pub(crate) fn raft_id(&self, claim: &Claim) -> Option<u64> {
-        raft_id(claim, self.cluster, &(self.records)(), &self.trust.borrow())
+        // Trust first: once it says that the records decide, those that are read after it are new enough.
+        let trust = self.trust();
+        raft_id(claim, self.cluster, &(self.records)(), &trust)
     }
 }
 
@@ -79,4 +81,34 @@ pub(crate) fn raft_id(
         Trust::Told(managers) => managers.iter().find(|one| one.id == id).cloned(),
     };
     listed.filter(|one| one.keys.contains(&pin)).map(|one| one.raft_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use pki::public::KeyDigest;
+
+    use super::*;
+
+    #[test]
+    fn records_from_before_a_manager_caught_up_decide_nothing() {
+        let (cluster, id) = (ClusterId::from_entropy([1; 17]), NodeId::from_entropy([2; 17]));
+        let told =
+            ListedManager { id, raft_id: 7, addr: String::new(), keys: vec![KeyPin([3; 32])] };
+        let trust = Arc::new(watch::Sender::new(Trust::Told([told].into())));
+        let changed = Arc::clone(&trust);
+        // It catches up just after its old records were read.
+        let records = Arc::new(move || {
+            changed.send_replace(Trust::Records);
+            State::default()
+        });
+        let claim = Claim {
+            cluster: cluster.to_string(),
+            node: id.to_string(),
+            role: leaf::Role::Manager,
+            key: KeyDigest::from_bytes([3; 32]),
+            not_before_secs: 0,
+            not_after_secs: u64::MAX,
+        };
+        assert_eq!(TrustedManagers { cluster, records, trust }.raft_id(&claim), Some(7));
+    }
 }
