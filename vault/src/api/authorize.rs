@@ -217,13 +217,7 @@ impl Visit {
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
         let record = Record::new(clock::now(), Actor { note, ..self.admitted.actor }, attribution);
-        let called = Called { record: Record { touched, outcome, ..record }, key };
-        // Before there is a cluster there is nothing to be audited, and nowhere to keep it.
-        // What comes to a locked manager is remembered until it can be kept.
-        match daemon.manager() {
-            Ok(manager) => manager.audit().called(called),
-            Err(_) => daemon.remember_call(called),
-        }
+        daemon.record_call(Called { record: Record { touched, outcome, ..record }, key });
     }
 
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {

@@ -74,15 +74,20 @@ impl LockedNode {
 }
 
 impl Daemon {
-    /// Remembers a call that came while there is no audit to keep it. The oldest ones go past a bound.
-    pub fn remember_call(&self, called: Called) {
-        if !self.locked.is_locked() {
+    /// Gives a call to the audit. A locked manager remembers the newest ones until it can; without a cluster there is no audit.
+    pub fn record_call(&self, called: Called) {
+        // Asked under the lock: whoever unlocks takes the calls after it has said so.
+        let mut calls = self.locked.calls.lock();
+        if self.locked.is_locked() {
+            calls.push_back(called);
+            if calls.len() > LOCKED_CALLS_KEPT {
+                calls.pop_front();
+            }
             return;
         }
-        let mut calls = self.locked.calls.lock();
-        calls.push_back(called);
-        if calls.len() > LOCKED_CALLS_KEPT {
-            calls.pop_front();
+        drop(calls);
+        if let Ok(manager) = self.manager() {
+            manager.audit().called(called);
         }
     }
 
