@@ -357,17 +357,20 @@ mod tests {
             (false, vec![&short[..3], &short[3..]], false),
             (false, vec![&short[..], &short[..10]], true),
         ] {
-            let body = Body::new(Said(said.iter().map(|part| part.to_vec()).collect()));
-            let terms = Terms { is_prompt, ..TERMS };
-            let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
-            let mut next =
-                async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
-            for _ in &said {
-                next().await.expect("there is more").expect("it is in time");
-            }
-            let ended = tokio::time::timeout(2 * MESSAGE_PATIENCE, next()).await.ok().flatten();
             let expected = is_late.then_some(tonic::Code::DeadlineExceeded);
-            assert_eq!(ended.map(|frame| frame.unwrap_err().code()), expected, "{said:?}");
+            assert_eq!(end_of(Terms { is_prompt, ..TERMS }, &said).await, expected, "{said:?}");
         }
+    }
+
+    /// How a call ends that says so much and no more, if it does.
+    async fn end_of(terms: Terms, said: &[&[u8]]) -> Option<tonic::Code> {
+        let body = Body::new(Said(said.iter().map(|part| part.to_vec()).collect()));
+        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
+        let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        for _ in said {
+            next().await.expect("there is more").expect("it is in time");
+        }
+        let ended = tokio::time::timeout(2 * MESSAGE_PATIENCE, next()).await.ok().flatten();
+        ended.map(|frame| frame.unwrap_err().code())
     }
 }

@@ -75,7 +75,7 @@ fn a_manager_with_many_cores_answers_calls_that_come_together() {
     let create_many = |client: usize| {
         let wire = Wire::of(&node);
         for number in 0..100 {
-            let spec = ValueSpec { name: format!("s-{client}-{number}"), ..Default::default() };
+            let spec = ValueSpec { name: format!("s-{client}-{number}") };
             let values = vec![NewValue { spec: Some(spec), value: vec![1], version_limit: 0 }];
             let request = CreateValuesRequest { values, request_id: Vec::new() };
             let path = "/coffer.v1.Secrets/Create";
