@@ -160,6 +160,12 @@ fn after_another_root_a_removed_managers_disk_lets_nobody_in() {
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
     let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer swarm ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
+    // A rotation ends old connections a moment later. One that ends during a demotion is a known defect (docs/operations.md), and
+    // not what this is about: so all are made anew.
+    managers.pop().expect("two").end();
+    managers.push(nodes[1].start());
+    settled(&nodes[..2]);
+    nodes[0].secret("both", b"take part");
     assert!(!asks(&nodes[0]));
     let (gone, own) = (&nodes[1], membership(&nodes[0]));
     let (gone_id, disk) = (id(gone), Impostor::of(gone));
