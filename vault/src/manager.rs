@@ -60,6 +60,7 @@ use crate::os::disk_space::{RESERVE_BYTES, Space};
 use crate::os::state_dir::HomeError;
 use crate::raft::{Consensus, Freshness, ProposeError, Start, StartError, View};
 use crate::storage::diskkey::DiskKeyError;
+use crate::storage::home;
 use crate::storage::keyring::KeyringError;
 use crate::storage::keys::{KeyChangeError, Keys};
 use crate::storage::log::{self, LogError, LogKey, MarkFile};
@@ -251,11 +252,10 @@ impl Manager {
         unlock: Option<&UnlockKey>,
         limits: Limits,
     ) -> Result<Option<Self>, ManagerError> {
-        let path = state_dir.join(CLUSTER);
-        if !path.exists() {
+        if !home::at(state_dir).contains(Path::new(CLUSTER)) {
             return Ok(None);
         }
-        let files = Files::read(&path, unlock)?;
+        let files = Files::read(&state_dir.join(CLUSTER), unlock)?;
         let manager = Self::start(files, limits).await?;
         if let Some(torn) = manager.consensus.torn_tail() {
             tracing::warn!(

@@ -29,6 +29,9 @@ pub(crate) fn counted_as(uid: u32) -> u32 {
 
 /// The host's name as others take it: the kernel allows any bytes.
 pub(crate) fn hostname() -> String {
+    if let Some(simulation) = simulation::simulation() {
+        return simulation.hostname();
+    }
     let own = rustix::system::uname();
     let plain = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '-' };
     let name: String = own.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(plain).collect();

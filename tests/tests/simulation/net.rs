@@ -68,6 +68,10 @@ impl Simulation for Simulated {
         Duration::from_millis(if once_in(50) { 10 * most } else { below(most + 1) })
     }
 
+    fn hostname(&self) -> String {
+        stage().current().map_or_else(String::new, crate::node::host)
+    }
+
     fn end(&self, code: i32) {
         stage().note(|| format!("ends with {code}"));
         if let Some(node) = stage().current() {

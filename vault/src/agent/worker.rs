@@ -30,10 +30,11 @@ use super::Logs;
 use crate::client::certificate::certify;
 use crate::manager::manager_poll::{Asker, patience};
 use crate::manager::{CLUSTER, ManagerError};
-use crate::os::state_dir::{self, HomeError};
+use crate::os::state_dir::HomeError;
 use crate::os::{clock, entropy, simulation};
 use crate::storage::diskkey::{self, DiskKey};
-use crate::storage::folder::{Folder, RealFolder, replace, replace_and_wipe};
+use crate::storage::folder::{Folder, replace, replace_and_wipe};
+use crate::storage::home::{self, Home};
 use crate::storage::node::{self, Membership};
 use crate::storage::worker::Peer;
 use crate::storage::{identity, managers, worker as known_file};
@@ -124,11 +125,12 @@ impl WorkerFiles {
         replace(folder, known_file::NAME, &known)
     }
 
-    fn read(path: &Path) -> Result<Self, ManagerError> {
+    fn read(home: &dyn Home) -> Result<Self, ManagerError> {
+        let path = Path::new(CLUSTER);
         let io = |file| move |source| ManagerError::Io { file, source };
-        let folder: Arc<dyn Folder> = Arc::new(RealFolder::open(path).map_err(io(CLUSTER))?);
+        let folder = home.existing(CLUSTER).map_err(io(CLUSTER))?;
         let read = |name| {
-            state_dir::read_closed(&path.join(name)).map_err(|error| match error {
+            home.read_closed(&path.join(name)).map_err(|error| match error {
                 HomeError::Io { source, .. } => io(name)(source),
                 open => open.into(),
             })
@@ -140,7 +142,7 @@ impl WorkerFiles {
         let context = membership.context();
         let known = Known::parse(disk_key.expose(), &context, &known)?;
         // Older versions have no such file.
-        let remembered = if path.join(managers::NAME).exists() {
+        let remembered = if home.contains(&path.join(managers::NAME)) {
             managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?
         } else {
             Remembered::default()
@@ -172,11 +174,11 @@ impl Worker {
 
     /// Opens the files of the cluster that this node is a worker of; `None` if it is none.
     pub fn open(state_dir: &Path) -> Result<Option<Self>, ManagerError> {
-        let path = state_dir.join(CLUSTER);
-        if !path.join(known_file::NAME).exists() {
+        let home = home::at(state_dir);
+        if !home.contains(&Path::new(CLUSTER).join(known_file::NAME)) {
             return Ok(None);
         }
-        Ok(Some(Self::of(WorkerFiles::read(&path)?).map_err(ManagerError::Identity)?))
+        Ok(Some(Self::of(WorkerFiles::read(home.as_ref())?).map_err(ManagerError::Identity)?))
     }
 
     /// Who this node is.

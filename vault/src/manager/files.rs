@@ -10,9 +10,10 @@ use zeroize::Zeroizing;
 use super::disk_lock::with_any;
 use super::{CLUSTER, ManagerError};
 use crate::os::entropy;
-use crate::os::state_dir::{self, HomeError};
+use crate::os::state_dir::HomeError;
 use crate::storage::diskkey::{self, DiskKey, DiskKeyError};
-use crate::storage::folder::{Folder, RealFolder, replace};
+use crate::storage::folder::{Folder, replace};
+use crate::storage::home;
 use crate::storage::identity;
 use crate::storage::keyring::{self, Keyring};
 use crate::storage::node::{self, Membership};
@@ -31,9 +32,11 @@ impl Files {
     /// Reads them all from a cluster's folder. A disk that is locked opens with its unlock key alone.
     pub fn read(path: &Path, unlock: Option<&UnlockKey>) -> Result<Self, ManagerError> {
         let io = |file| move |source| ManagerError::Io { file, source };
-        let folder: Arc<dyn Folder> = Arc::new(RealFolder::open(path).map_err(io(CLUSTER))?);
+        let home = home::at(path.parent().unwrap_or(path));
+        let folder_name = &*path.file_name().unwrap_or_default().to_string_lossy();
+        let folder = home.existing(folder_name).map_err(io(CLUSTER))?;
         let read = |name| {
-            state_dir::read_closed(&path.join(name)).map_err(|error| match error {
+            home.read_closed(&Path::new(folder_name).join(name)).map_err(|error| match error {
                 HomeError::Io { source, .. } => io(name)(source),
                 open => open.into(),
             })

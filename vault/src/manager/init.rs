@@ -3,7 +3,6 @@
 //! Everything is made in a draft folder. Renaming it is the moment from which the cluster exists; a draft
 //! left behind by a crash is thrown away at the next start.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -35,7 +34,8 @@ use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
 use crate::os::clock;
 use crate::os::entropy;
 use crate::storage::diskkey::DiskKey;
-use crate::storage::folder::{Folder, RealFolder};
+use crate::storage::folder::Folder;
+use crate::storage::home;
 use crate::storage::keyring::Keyring;
 use crate::storage::node::Membership;
 use crate::tls::Credentials;
@@ -78,7 +78,7 @@ pub enum FoundError {
 
 /// Throws away what a crash left behind while founding.
 pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(state_dir.join(DRAFT)) {
+    match home::at(state_dir).remove_all(DRAFT) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(_) | Ok(()) => Ok(()),
     }
@@ -99,7 +99,7 @@ pub async fn init_cluster(
 }
 
 async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Manager, FoundError> {
-    let home = RealFolder::open(state_dir)?;
+    let home = home::at(state_dir).root()?;
     let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, founding, limits)).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;

@@ -35,7 +35,8 @@ use crate::manager::node_sessions;
 use crate::manager::{self, CLUSTER, DRAFT, Files, Limits, Manager, ManagerError};
 use crate::os::{clock, entropy};
 use crate::storage::diskkey::DiskKey;
-use crate::storage::folder::{Folder, RealFolder, replace};
+use crate::storage::folder::{Folder, replace};
+use crate::storage::home;
 use crate::storage::keyring::Keyring;
 use crate::storage::managers;
 use crate::storage::node::Membership;
@@ -141,7 +142,7 @@ pub async fn join(state_dir: &Path, joining: Joining, limits: Limits) -> Result<
 }
 
 async fn make(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Joined, JoinError> {
-    let home = RealFolder::open(state_dir)?;
+    let home = home::at(state_dir).root()?;
     let joined = join_in(home.folder(DRAFT)?, joining, limits).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
@@ -182,7 +183,7 @@ pub(crate) async fn promoted(
     limits: Limits,
 ) -> Result<Manager, JoinError> {
     manager::remove_draft(state_dir)?;
-    let home = RealFolder::open(state_dir)?;
+    let home = home::at(state_dir).root()?;
     let (node, addrs) = (worker.node_id(), worker.known().managers);
     let mut tried = Err(JoinError::Answer("no manager is known"));
     for Peer { addr, .. } in addrs {
@@ -207,7 +208,7 @@ pub(crate) fn demoted(
     credentials: Credentials,
 ) -> Result<WorkerFiles, JoinError> {
     manager::remove_draft(state_dir)?;
-    let folder = RealFolder::open(state_dir)?.folder(DRAFT)?;
+    let folder = home::at(state_dir).root()?.folder(DRAFT)?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let (view, id) = (manager.consensus().view(), manager.node_id());
     let own = view.state.node(id).map_or_else(String::new, |node| node.addr.clone());
@@ -225,10 +226,8 @@ pub(crate) fn demoted(
 
 /// The new folder takes the place of the one before, in one step: after a crash this node is one or the other.
 pub(crate) fn settle(state_dir: &Path) -> io::Result<()> {
-    let (draft, cluster) = (state_dir.join(DRAFT), state_dir.join(CLUSTER));
-    let (here, exchange) = (rustix::fs::CWD, rustix::fs::RenameFlags::EXCHANGE);
-    rustix::fs::renameat_with(here, draft, here, cluster, exchange)?;
-    RealFolder::open(state_dir)?.flush()?;
+    home::at(state_dir).exchange(DRAFT, CLUSTER)?;
+    home::at(state_dir).root()?.flush()?;
     manager::remove_draft(state_dir)
 }
 

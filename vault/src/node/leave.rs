@@ -1,6 +1,5 @@
 //! Leaving a cluster: first out of the managers, then everything of it is deleted here.
 
-use std::fs;
 use std::io;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use super::{CallError, Daemon};
 use crate::agent::worker::Word;
 use crate::manager::{self, CLUSTER, DRAFT, Manager};
 use crate::raft::MemberStatus;
+use crate::storage::home;
 
 /// How long a manager tries to be taken out by the others before it just goes.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -74,7 +74,9 @@ impl Daemon {
     fn forget_cluster(&self) -> Result<(), LeaveError> {
         let home = &self.config.state_dir;
         // One rename, and nothing of it is found any more; what a crash leaves behind is a draft.
-        fs::rename(home.join(CLUSTER), home.join(DRAFT))?;
+        let root = home::at(home).root()?;
+        root.rename(CLUSTER, DRAFT)?;
+        root.flush()?;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
         }

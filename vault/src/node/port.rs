@@ -1,6 +1,5 @@
 //! The port where other nodes reach this one.
 
-use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use crate::os::address::{self, DEFAULT_LISTEN};
 use crate::os::port_holder::port_holder;
 use crate::os::simulation::{self, Port};
 use crate::raft::Door;
-use crate::storage::folder::{self, RealFolder};
+use crate::storage::{folder, home};
 use crate::tls::Tls;
 
 /// A Docker Swarm on the same machine has it, too.
@@ -108,8 +107,8 @@ impl Daemon {
             return Ok(self.config.listen);
         }
         let path = self.config.state_dir.join(CHOSEN);
-        match fs::read_to_string(&path) {
-            Ok(text) => text.trim_end().parse().map_err(|_| {
+        match home::at(&self.config.state_dir).root()?.read(CHOSEN) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).trim_end().parse().map_err(|_| {
                 let path = path.display();
                 io::Error::other(format!("{path} holds no IP:PORT: correct or remove it"))
             }),
@@ -119,13 +118,13 @@ impl Daemon {
     }
 
     async fn keep_listen_addr(&self, port: &NodePort) -> io::Result<()> {
-        let (home, line) = (self.config.state_dir.clone(), format!("{}\n", port.local_addr()?));
-        let write = move || folder::replace(&RealFolder::open(&home)?, CHOSEN, line.as_bytes());
+        let (home, line) = (home::at(&self.config.state_dir), format!("{}\n", port.local_addr()?));
+        let write = move || folder::replace(home.root()?.as_ref(), CHOSEN, line.as_bytes());
         simulation::blocking(write).await?
     }
 
     pub(super) fn forget_listen_addr(&self) -> io::Result<()> {
-        match fs::remove_file(self.config.state_dir.join(CHOSEN)) {
+        match home::at(&self.config.state_dir).root()?.remove(CHOSEN) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) | Ok(()) => Ok(()),
         }

@@ -42,6 +42,8 @@ pub trait Simulation: Send + Sync {
     fn steady(&self) -> Duration;
     /// How long the disk takes now to flush what was written.
     fn flush_takes(&self) -> Duration;
+    /// Returns the name of this node's host.
+    fn hostname(&self) -> String;
     /// The process ends here: this node does nothing any more.
     fn end(&self, code: i32);
 }
