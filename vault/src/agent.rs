@@ -7,6 +7,7 @@ mod containers;
 mod delivery;
 mod filling;
 mod handed_over_task;
+mod handle;
 mod health;
 pub(crate) mod image_credentials;
 pub(crate) mod log_broker;
@@ -32,7 +33,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use vault_core::assignment::{Assignment, Facts};
-use vault_core::id::TaskId;
+use vault_core::id::{NodeId, TaskId};
 use vault_core::service::TaskSpec;
 use vault_core::task::TaskState;
 
@@ -44,6 +45,8 @@ use containers::Containers;
 pub use delivery::{Delivery, DeliveryError, Means};
 use filling::Here;
 pub use handed_over_task::HandedOverTask;
+pub(crate) use handle::AgentHandle;
+use handle::Seats;
 pub(crate) use logs::{LINE_KIB_MAX, Range, Wanted};
 pub use logs::{LogLine, Logs};
 use reports::Reports;
@@ -75,8 +78,8 @@ pub struct Setup {
 
 /// The tasks that this process runs.
 struct Agent {
-    seat: Seat,
-    works: watch::Receiver<Arc<Work>>,
+    /// The assignments and values that running tasks follow. Empty while the role changes.
+    works: watch::Sender<Arc<Work>>,
     setup: Arc<Setup>,
     reports: Reports,
     /// What each running task is told to do.
@@ -93,17 +96,14 @@ struct Agent {
     containers: Option<Arc<Containers>>,
 }
 
-/// Runs the node's tasks until `stop` says so; then ends them all.
-pub(crate) async fn serve(
-    seat: Seat,
+/// Runs the node's tasks until `stop` says so, through any changes of its role; then stops them.
+async fn serve(
+    (node_id, mut seats): (NodeId, Seats),
     setup: Setup,
     held: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut works = seat.works();
-    let asked = seat.clone();
-    let mut known = Box::pin(async move { asked.known().await });
-    let here = Here { node_id: seat.node_id().to_string(), hostname: crate::os::hostname() };
+    let here = Here { node_id: node_id.to_string(), hostname: crate::os::hostname() };
     let mut readers = Box::pin(volumes::watch(setup.volumes.clone(), setup.logs.clone()));
     let containers = setup.engine.clone().map(|engine| {
         containers::clear_ways(&setup.run_dir);
@@ -115,11 +115,10 @@ pub(crate) async fn serve(
         )
     });
     let mut agent = Agent {
-        works: works.clone(),
-        reports: Reports::start(seat.clone()),
+        works: watch::Sender::new(Arc::default()),
+        reports: Reports::start(seats.clone()),
         here,
         containers,
-        seat,
         setup: Arc::new(setup),
         running: BTreeMap::new(),
         started: BTreeSet::new(),
@@ -132,35 +131,63 @@ pub(crate) async fn serve(
         let lent = agent.users.lend_again(task.record.uid);
         agent.held.insert(task.id, (task, lent));
     }
+    let mut is_first = true;
     loop {
-        let work = Arc::clone(&works.borrow_and_update());
-        agent.follow(&work);
-        let volumes_due = agent.keep_volumes(&work);
-        drop(work);
-        let at = volumes_due.unwrap_or_else(Instant::now);
+        let seat = seats.borrow_and_update().clone();
         tokio::select! {
-            () = sleep_until(at), if volumes_due.is_some() => {}
-            () = &mut known, if !agent.is_known => agent.is_known = true,
+            () = agent.follow_seat(seat, is_first) => {}
             () = &mut readers => {}
-            changed = works.changed() => if changed.is_err() { break },
+            changed = seats.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
+        // The previous assignments may hold a manager, which has to close its files.
+        agent.works.send_replace(Arc::default());
+        is_first = false;
     }
     agent.end().await;
 }
 
 impl Agent {
+    /// Follows the assignments of one seat, and never returns. Without a seat, tasks keep running
+    /// with the values that they have.
+    async fn follow_seat(&mut self, seat: Option<Seat>, is_first: bool) {
+        let Some(seat) = seat else { return std::future::pending().await };
+        if !is_first {
+            // After a role change the new seat has no assignments yet, or is replaying old ones.
+            // Following them would stop the tasks that are running.
+            seat.known().await;
+            self.is_known = true;
+        }
+        let mut works = seat.works();
+        let mut known = Box::pin(seat.known());
+        loop {
+            let work = Arc::clone(&works.borrow_and_update());
+            self.works.send_replace(Arc::clone(&work));
+            self.follow(&seat, &work);
+            let volumes_due = self.keep_volumes(&work);
+            drop(work);
+            let at = volumes_due.unwrap_or_else(Instant::now);
+            tokio::select! {
+                () = sleep_until(at), if volumes_due.is_some() => {}
+                () = &mut known, if !self.is_known => self.is_known = true,
+                Ok(()) = works.changed() => {}
+                // The manager has stopped; the daemon decides what becomes of the tasks.
+                else => return std::future::pending().await,
+            }
+        }
+    }
+
     /// Does what is said of this node's tasks.
-    fn follow(&mut self, work: &Arc<Work>) {
+    fn follow(&mut self, seat: &Seat, work: &Arc<Work>) {
         self.running.retain(|_, order| !order.is_closed());
         let tasks = &work.assignments;
         self.started.retain(|id| tasks.contains_key(id));
         for (id, task) in tasks {
-            self.task(work, *id, task);
+            self.task(seat, work, *id, task);
         }
         if self.is_known {
             // The cluster knows nothing of them any more.
-            let gone = self.held.extract_if(.., |id, _| !self.seat.has(*id));
+            let gone = self.held.extract_if(.., |id, _| !seat.has(*id));
             for (_, held) in gone.collect::<Vec<_>>() {
                 self.go_on(held, TaskState::Shutdown);
             }
@@ -184,7 +211,7 @@ impl Agent {
         volumes.keep(&services.map(|facts| facts.service_name.as_str()).collect())
     }
 
-    fn task(&mut self, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+    fn task(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         if self.started.contains(&id) && !self.running.contains_key(&id) {
             return;
         }
@@ -198,16 +225,17 @@ impl Agent {
         } else if let Some((state, error)) = end_of_stranger(task.reached, task.desired) {
             self.reports.ended(id, state, error, None);
         } else if !task.reached.has_ended() {
-            self.start(work, id, task);
+            self.start(seat, work, id, task);
         }
     }
 
-    fn start(&mut self, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+    fn start(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         let Some(spec) = &task.spec else {
             let unknown = "its service was changed, and what it was to run is not known any more";
             return self.reports.ended(id, TaskState::Rejected, unknown, None);
         };
         let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
+        let job = run::Job { node_ports: seat.node_ports(), ..job };
         self.begin(job, Beginning::New(Arc::clone(work)), Order::Run);
     }
 
@@ -230,7 +258,8 @@ impl Agent {
     ) -> run::Job {
         let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
-        let (here, node_ports) = (self.here.clone(), self.seat.node_ports());
+        // Only a new task is confined by these ports.
+        let (here, node_ports) = (self.here.clone(), Vec::new());
         run::Job { task, spec, facts, setup, reports, lent, here, node_ports, containers }
     }
 
@@ -238,7 +267,7 @@ impl Agent {
         let (order, orders) = watch::channel(first);
         self.running.insert(job.task, order);
         self.started.insert(job.task);
-        tokio::spawn(job.run(beginning, self.works.clone(), orders));
+        tokio::spawn(job.run(beginning, self.works.subscribe(), orders));
     }
 
     /// Stops all tasks and waits until nothing of them runs, for a bounded time whatever their services say.

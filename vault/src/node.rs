@@ -32,7 +32,7 @@ use zeroize::Zeroizing;
 use crate::agent::log_broker::Broker;
 use crate::agent::volumes::Volumes;
 use crate::agent::worker::{Word, Worker};
-use crate::agent::{self, Delivery, HandedOverTask, Logs, Seat, Setup};
+use crate::agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat, Setup};
 use crate::audit::secret_access;
 use crate::client::audit::Relay;
 use crate::controllers::audit_heads::AuditHeads;
@@ -189,6 +189,8 @@ pub struct Daemon {
     running: Mutex<Option<Running>>,
     /// What runs while it is one of a cluster without managing it.
     working: Mutex<Option<working::Working>>,
+    /// Runs this node's tasks while it is in a cluster, in either role.
+    agent: parking_lot::Mutex<Option<AgentHandle>>,
     /// Held while a cluster is founded: the second caller waits and is then refused.
     founding: Mutex<()>,
     /// For the ciphers that nodes ask for: handshakes and certificates.
@@ -214,8 +216,15 @@ pub(crate) struct Output {
 /// What runs beside calls.
 struct Running {
     stop: watch::Sender<bool>,
-    agent: JoinHandle<()>,
     port: JoinHandle<()>,
+}
+
+/// The fate of this node's tasks when it gives up a role.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tasks {
+    Stop,
+    /// They keep running, because the node takes the other role.
+    Keep,
 }
 
 impl Daemon {
@@ -267,6 +276,7 @@ impl Daemon {
             manager: RwLock::new(None),
             worker: RwLock::new(None),
             working: Mutex::new(None),
+            agent: parking_lot::Mutex::new(None),
             locked: locked::LockedNode::new(is_locked),
             founding: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
@@ -338,6 +348,24 @@ impl Daemon {
         }
     }
 
+    /// Starts the agent, or gives the running one the seat of this node's new role.
+    fn seat_agent(&self, seat: Seat) {
+        match &mut *self.agent.lock() {
+            Some(agent) => agent.set_seat(Some(seat)),
+            none @ None => *none = Some(AgentHandle::start(seat, self.setup(), self.held())),
+        }
+    }
+
+    /// Makes the agent release the manager or worker that it follows.
+    async fn release_agent(&self, tasks: Tasks) {
+        let stopping = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
+        if let Some(agent) = stopping {
+            agent.stop().await;
+        } else if let Some(agent) = &*self.agent.lock() {
+            agent.set_seat(None);
+        }
+    }
+
     /// For the first agent of this process.
     fn held(&self) -> Vec<HandedOverTask> {
         std::mem::take(&mut self.held.lock())
@@ -377,12 +405,7 @@ impl Daemon {
         let (place, silent_since) = (self.own_place(addr), self.engine_silent_since.clone());
         tokio::spawn(manager_address::announce(Arc::clone(&manager), place, others, silent_since));
         let stop = watch::Sender::new(false);
-        let agent = tokio::spawn(agent::serve(
-            Seat::Manager(Arc::clone(&manager)),
-            self.setup(),
-            self.held(),
-            stop.subscribe(),
-        ));
+        self.seat_agent(Seat::Manager(Arc::clone(&manager)));
         let (tls, door) = (Arc::clone(manager.tls()), manager.consensus().door());
         *self.manager.write() = Some(manager);
         let mut stopped = stop.subscribe();
@@ -398,7 +421,7 @@ impl Daemon {
             }
         };
         let port = tokio::spawn(serving);
-        *self.running.lock().await = Some(Running { stop, agent, port });
+        *self.running.lock().await = Some(Running { stop, port });
     }
 
     /// The manager that this node is.
@@ -530,8 +553,11 @@ impl Daemon {
 
     /// Ends the tasks, then consensus, then the delivery.
     pub async fn end(self: Arc<Self>) {
+        // A role change that is in progress finishes first, so that its tasks are stopped, too.
+        let alone = self.founding.lock().await;
         self.stop_working(Word::End).await;
         self.wind_down().await;
+        drop(alone);
         // What ends here is not there for another daemon.
         self.config.inheritance.supervisor.forget(FILES);
         let delivery = Arc::into_inner(self).and_then(|daemon| Arc::into_inner(daemon.delivery));
@@ -542,6 +568,11 @@ impl Daemon {
 
     /// Ends all that runs while this node is one of a cluster.
     async fn wind_down(&self) {
+        self.stop_managing(Tasks::Stop).await;
+    }
+
+    /// Stops the manager and closes its files.
+    async fn stop_managing(&self, tasks: Tasks) {
         let Some(running) = self.running.lock().await.take() else { return };
         if let Ok(manager) = self.manager()
             && !manager.consensus().is_alone()
@@ -550,8 +581,7 @@ impl Daemon {
             manager.consensus().hand_over().await;
         }
         running.stop.send_replace(true);
-        // A panic in them was reported where it happened.
-        running.agent.await.ok();
+        self.release_agent(tasks).await;
         let manager = self.manager.write().take();
         if let Some(manager) = &manager {
             manager.consensus().stop().await;

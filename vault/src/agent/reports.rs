@@ -11,6 +11,7 @@ use vault_core::id::{NodeId, TaskId};
 use vault_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
 use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 
+use super::handle::Seats;
 use super::work::{self, Work};
 use super::worker::Worker;
 use crate::manager::Manager;
@@ -111,10 +112,10 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn start(seat: Seat) -> Self {
+    pub(super) fn start(seats: Seats) -> Self {
         // Bounded by the tasks of this node: each has a handful of states in its life.
         let (sender, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(forward(seat, receiver));
+        tokio::spawn(forward(seats, receiver));
         Self { items: sender, container: None }
     }
 
@@ -158,7 +159,7 @@ fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
     TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
-async fn forward(seat: Seat, mut items: mpsc::UnboundedReceiver<Item>) {
+async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
     let mut waiting = Vec::new();
     while items.recv_many(&mut waiting, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
@@ -170,7 +171,7 @@ async fn forward(seat: Seat, mut items: mpsc::UnboundedReceiver<Item>) {
             }
         }
         for reports in bounded(reports) {
-            tell(&seat, reports, || items.is_closed()).await;
+            tell(&mut seats, reports, || items.is_closed()).await;
         }
         for done in flushes {
             done.send(()).ok();
@@ -199,8 +200,18 @@ fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
 }
 
 /// A report is told until it is taken, for nobody else knows it; or until nobody runs tasks here any more.
-async fn tell(seat: &Seat, reports: Vec<TaskReport>, is_over: impl Fn() -> bool) {
-    while let Err(error) = seat.report(reports.clone()).await {
+async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() -> bool) {
+    loop {
+        let seat = seats.borrow_and_update().clone();
+        let sent = async {
+            let seat = seat.ok_or("this node is changing its role")?;
+            seat.report(reports.clone()).await
+        };
+        let sent = tokio::select! {
+            sent = sent => sent,
+            Ok(()) = seats.changed() => continue,
+        };
+        let Err(error) = sent else { return };
         if is_over() {
             return;
         }

@@ -223,7 +223,7 @@ impl Job {
         let id = self.task;
         let begun = match beginning {
             Beginning::New(work) => tokio::select! {
-                begun = self.start(&work, versions, works) => begun,
+                begun = self.start(work, versions, works) => begun,
                 () = self.given_up(orders) => {
                     self.reports.ended(id, TaskState::Shutdown, "", None);
                     return None;

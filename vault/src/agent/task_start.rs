@@ -29,7 +29,7 @@ use crate::runner::{
 impl Job {
     pub(super) async fn start(
         &self,
-        work: &Work,
+        work: Arc<Work>,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
     ) -> Result<Begun, RunError> {
@@ -62,12 +62,15 @@ impl Job {
                 let name = filler.text("{{.Task.Name}}")?;
                 let options = container_settings::filled(&filler, &image.options)?;
                 let container = self.contained((image, &options), name, env, hostname);
-                let registry = self.registry(work, image)?;
+                let registry = self.registry(&work, image)?;
+                // It may hold the manager, which a demotion closes while the image is pulled.
+                drop(work);
                 let made = self.container(&container, registry, mounts, &delivered).await?;
                 own_health = health::of_image(made.check());
                 // Its image may have taken an hour to come.
                 let now = Arc::clone(&works.borrow());
                 self.catch_up(&now, &delivered, versions)?;
+                drop(now);
                 let id = made.id().to_owned();
                 let running = self.start_container(made, &delivered).await?;
                 started = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });

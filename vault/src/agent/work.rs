@@ -20,6 +20,13 @@ pub(crate) struct Work {
     pub is_told: bool,
 }
 
+impl Default for Work {
+    fn default() -> Self {
+        let values = Values::Opened(BTreeMap::new());
+        Self { assignments: Assignments::new(), values, is_told: false }
+    }
+}
+
 /// Where values are had from.
 pub(crate) enum Values {
     /// Sealed, in this manager's state.

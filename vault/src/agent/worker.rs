@@ -26,7 +26,6 @@ use vault_core::node::{Availability, Role};
 use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
-use super::Logs;
 use crate::client::certificate::certify;
 use crate::manager::manager_poll::{Asker, patience};
 use crate::manager::{CLUSTER, ManagerError};
@@ -100,7 +99,6 @@ pub struct Worker {
     told: watch::Sender<Vec<Peer>>,
     seen: watch::Sender<Seen>,
     assigned: Assigned,
-    logs: Logs,
     /// Somebody wants a newer certificate.
     wants_renewal: Notify,
     /// Counts certificates: connections are made anew with each.
@@ -165,7 +163,6 @@ impl Worker {
             told: watch::Sender::new(Vec::new()),
             seen: watch::Sender::new(Seen::default()),
             assigned: Assigned::default(),
-            logs: Logs::default(),
             wants_renewal: Notify::new(),
             renewed: watch::Sender::new(0),
             renewing: tokio::sync::Mutex::new(None),
@@ -194,11 +191,6 @@ impl Worker {
     /// What it is to do.
     pub(crate) fn assigned(&self) -> &Assigned {
         &self.assigned
-    }
-
-    /// What its tasks wrote.
-    pub(crate) fn logs(&self) -> &Logs {
-        &self.logs
     }
 
     /// How it stands with the managers.

@@ -9,11 +9,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::join::{self, JoinError};
-use super::{CallError, Daemon, InitError, JOIN_PATIENCE};
+use super::{CallError, Daemon, InitError, JOIN_PATIENCE, Tasks};
+use crate::agent::Seat;
 use crate::agent::worker::{
     Ended, Said, Word, Worker, keep_certificate, keep_managers, keep_session,
 };
-use crate::agent::{self, Seat, Setup};
 use crate::controllers::reenrollment;
 use crate::manager::Manager;
 use crate::tls::Credentials;
@@ -25,17 +25,6 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Working {
     words: watch::Sender<Word>,
     task: JoinHandle<()>,
-    stop: watch::Sender<bool>,
-    agent: JoinHandle<()>,
-}
-
-impl Working {
-    /// Ends this node's tasks, and says so as long as somebody listens.
-    async fn end_tasks(&mut self) {
-        self.stop.send_replace(true);
-        // A panic in it was reported where it happened.
-        (&mut self.agent).await.ok();
-    }
 }
 
 impl Daemon {
@@ -51,11 +40,8 @@ impl Daemon {
         *self.worker.write() = Some(Arc::clone(&worker));
         let working = work(Weak::clone(&self.own), Arc::clone(&worker), heard);
         let task = tokio::spawn(working);
-        let stop = watch::Sender::new(false);
-        let seat = Seat::Worker(Arc::clone(&worker));
-        let setup = Setup { logs: worker.logs().clone(), ..self.setup() };
-        let agent = tokio::spawn(agent::serve(seat, setup, self.held(), stop.subscribe()));
-        *self.working.lock().await = Some(Working { words, task, stop, agent });
+        self.seat_agent(Seat::Worker(Arc::clone(&worker)));
+        *self.working.lock().await = Some(Working { words, task });
         worker
     }
 
@@ -67,8 +53,8 @@ impl Daemon {
 
     /// This node is no worker any more. The managers hear of it if it leaves.
     pub(super) async fn stop_working(&self, word: Word) {
-        let Some(mut working) = self.working.lock().await.take() else { return };
-        working.end_tasks().await;
+        let Some(working) = self.working.lock().await.take() else { return };
+        self.release_agent(Tasks::Stop).await;
         working.words.send_replace(word);
         // A panic in it was reported where it happened.
         working.task.await.ok();
@@ -86,9 +72,7 @@ impl Daemon {
         tracing::info!(node = %manager.node_id(), "this worker is a manager from now on");
         *self.worker.write() = None;
         // Its session is this very task, and over.
-        if let Some(mut working) = self.working.lock().await.take() {
-            working.end_tasks().await;
-        }
+        *self.working.lock().await = None;
         self.start_manager(Arc::new(manager), port).await;
         Ok(())
     }
@@ -108,7 +92,7 @@ impl Daemon {
         let node = manager.node_id();
         // Its files are let go of once nobody has it.
         drop(manager);
-        self.wind_down().await;
+        self.stop_managing(Tasks::Keep).await;
         let settled = join::settle(&self.config.state_dir).map_err(JoinError::from);
         match settled.and_then(|()| Ok(Worker::of(files)?)) {
             Ok(worker) => drop(self.take_up_worker(worker).await),
@@ -156,6 +140,7 @@ async fn stay(daemon: Weak<Daemon>, mut manager: Arc<Manager>) {
 async fn work(daemon: Weak<Daemon>, worker: Arc<Worker>, mut words: watch::Receiver<Word>) {
     let said = daemon.upgrade().map(|daemon| Said {
         opens: daemon.config.state_dir.join(crate::audit::secret_access::DIRECTORY),
+        logs: daemon.logs.clone(),
         described: daemon.described(),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });

@@ -1,7 +1,8 @@
 //! Tasks on workers: what they were granted comes to them, changes under them, and stays while no manager is there; what
 //! they write is read at any manager.
 
-use tests::cluster::{form, id, join, leader_of, nodes, token, wait_listed};
+use serde_json::Value;
+use tests::cluster::{form, id, join, leader_of, nodes, status, token, wait_listed};
 use tests::processes::first_with_argument;
 use tests::{Node, wait_until};
 
@@ -55,6 +56,50 @@ fn a_task_on_a_worker_reads_its_secret_and_follows_it() {
     wait_until("the task has ended", || runs().is_none());
     daemon.end();
     worker.assert_nothing_runs();
+}
+
+/// Changes the role of a node that runs a task, and checks that the task does not notice.
+fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
+    let Some([first, second]) = nodes::<2>() else { return };
+    let (_manager, daemon) = (first.start_cluster(), second.start());
+    join(&second, &first, &token(&first, joins_as)).said();
+    let own = id(&second);
+    first.secret("pw", b"one");
+    let marker = format!("reader-of-{}", second.scratch().name());
+    let (there, script) = (format!("node.id=={own}"), format!("{READER} # {marker}"));
+    let create = ["service", "create", "--name", "web", "--constraint", &there, "--secret", "pw"];
+    first.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    first.logs_with("web", "reads one");
+    let tasks = || first.coffer(&["service", "ps", "-q", "web"]).said();
+    let before = tasks();
+
+    first.coffer(&["node", change, &own]).said();
+    wait_until("the node has its new role", || {
+        let is_worker = |status: Value| status["SessionThrough"].is_string();
+        status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
+    });
+    wait_listed(&first, &own, listed);
+    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    let (output, _) = first.logs_with("web", "reads two");
+    assert_eq!(output.matches("reads one").count(), 1, "its log is kept: {output}");
+    wait_until("the task reports the new version", || {
+        let versions = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
+        first.coffer(&versions).said().lines().any(|line| line == "2 web")
+    });
+    assert_eq!(tasks(), before);
+    assert!(!daemon.log().contains("still reads from this manager"), "{}", daemon.log());
+    daemon.end();
+    assert_eq!(first_with_argument(&marker), None);
+}
+
+#[test]
+fn a_task_survives_the_promotion_of_its_node() {
+    assert_task_survives("promote", "worker", "Ready Reachable");
+}
+
+#[test]
+fn a_task_survives_the_demotion_of_its_node() {
+    assert_task_survives("demote", "manager", "Ready");
 }
 
 #[test]

@@ -22,10 +22,7 @@ pub(crate) struct Assigned {
 
 impl Default for Assigned {
     fn default() -> Self {
-        let values = Values::Opened(BTreeMap::new());
-        let work = Work { assignments: Assignments::new(), values, is_told: false };
-        let (works, reporter) = (watch::Sender::new(Arc::new(work)), watch::Sender::new(None));
-        Self { works, reporter }
+        Self { works: watch::Sender::new(Arc::default()), reporter: watch::Sender::new(None) }
     }
 }
 

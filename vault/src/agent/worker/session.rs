@@ -14,6 +14,7 @@ use vault_core::time::Timestamp;
 
 use super::assigned::Sheet;
 use super::{Seen, Worker, WorkerError};
+use crate::agent::Logs;
 use crate::agent::assignments::Reporter;
 use crate::agent::session::{self, News};
 use crate::client::certificate::ANY_MANAGER;
@@ -75,6 +76,8 @@ pub(crate) struct Said {
     pub described: Described,
     /// Where its records of opens are.
     pub opens: PathBuf,
+    /// The output of this node's tasks.
+    pub logs: Logs,
     /// Since when its Docker Engine does not answer.
     pub engine_silent_since: watch::Receiver<Option<Timestamp>>,
 }
@@ -233,7 +236,7 @@ async fn hold(
     let _speaking = Speaking::begin(worker, session.reporter());
     // Ends with this.
     let mut output = JoinSet::new();
-    output.spawn(tell_output(Arc::clone(worker), peer.addr.clone(), said.opens.clone()));
+    output.spawn(tell_output(Arc::clone(worker), peer.addr.clone(), said.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
@@ -274,11 +277,11 @@ async fn hold(
 }
 
 /// What tasks write and open goes over a connection of its own: whoever reads it slowly holds up nothing else.
-async fn tell_output(worker: Arc<Worker>, addr: String, opens: PathBuf) {
+async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }: Said) {
     let Ok(client) = worker.client() else { return };
     match dial_once(client, &addr, LEADER).await {
         Ok(channel) => {
-            let (logs, works) = (worker.logs().clone(), worker.assigned.works());
+            let works = worker.assigned.works();
             let output = crate::agent::log_output::serve(channel.clone(), logs, works);
             if let ((), Err(status)) =
                 tokio::join!(output, crate::client::audit::serve(channel, opens))
