@@ -281,5 +281,9 @@ pub fn clean(program: &Path) -> Command {
         }
     }
     command.env_remove("NOTIFY_SOCKET").env_remove("XDG_RUNTIME_DIR").env_remove("XDG_CONFIG_HOME");
+    // On two cores a daemon would have one worker thread, which hides races.
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        command.env("TOKIO_WORKER_THREADS", "4");
+    }
     command
 }

@@ -17,5 +17,6 @@ mod renewal;
 mod roots;
 mod rotation;
 mod serving;
+mod shutdown;
 mod tasks;
 mod workers;
