@@ -18,6 +18,8 @@ pub struct Daemon<'a> {
     node: &'a Node,
     child: Child,
     log: PathBuf,
+    /// The length of the log when this daemon started.
+    log_start: usize,
 }
 
 /// A daemon that has ended.
@@ -86,6 +88,7 @@ impl<'a> Daemon<'a> {
         let systemd = UnixDatagram::bind(&notify).expect("the directory is ours");
         systemd.set_read_timeout(Some(Duration::from_millis(5))).expect("this is a duration");
         let log = node.scratch().path("cofferd.err");
+        let log_start = fs::read(&log).map_or(0, |bytes| bytes.len());
         let file = |name| {
             let path = node.scratch().path(name);
             File::options().create(true).append(true).open(path).expect("the directory is ours")
@@ -93,7 +96,7 @@ impl<'a> Daemon<'a> {
         command.env("NOTIFY_SOCKET", &notify).stdin(Stdio::null());
         command.stdout(file("cofferd.out")).stderr(file("cofferd.err"));
         let child = command.spawn().expect("cofferd starts");
-        Started { daemon: Self { node, child, log }, systemd }
+        Started { daemon: Self { node, child, log, log_start }, systemd }
     }
 
     pub fn pid(&self) -> u32 {
@@ -150,6 +153,14 @@ impl<'a> Daemon<'a> {
         node.assert_nothing_runs();
     }
 
+    /// Fails the test if a thread of this daemon panicked: the process often survives that.
+    fn assert_no_panic(&self) {
+        let log = fs::read(&self.log).unwrap_or_default();
+        let own = String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default());
+        let has_panicked = own.contains("panicked at");
+        assert!(!has_panicked || self.node.may_panic(), "cofferd panicked:\n{own}");
+    }
+
     #[track_caller]
     fn kill_all(&mut self) {
         let family = self.family();
@@ -172,6 +183,8 @@ impl Drop for Daemon<'_> {
         if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
             if std::thread::panicking() {
                 eprintln!("cofferd ended before the test did:\n{}", self.log());
+            } else {
+                self.assert_no_panic();
             }
             return;
         }
@@ -182,6 +195,7 @@ impl Drop for Daemon<'_> {
             self.child.wait().ok();
         } else {
             self.kill_all();
+            self.assert_no_panic();
         }
     }
 }

@@ -27,6 +27,8 @@ pub struct Node {
     host: Option<String>,
     /// The program, if it is another one than cargo built, and what its environment says.
     program: Option<(PathBuf, Vec<(String, String)>)>,
+    /// Whether the test accepts a panic in its daemon.
+    may_panic: bool,
 }
 
 /// The port of nodes with an address: below those that the kernel gives away.
@@ -57,7 +59,16 @@ impl Node {
         let scratch = Scratch::new();
         let (log_segment_bytes, address, advertised) = (None, None, None);
         let (host, program) = (None, None);
-        Some(Self { scratch, mounts_before, log_segment_bytes, address, advertised, host, program })
+        Some(Self {
+            scratch,
+            mounts_before,
+            log_segment_bytes,
+            address,
+            advertised,
+            host,
+            program,
+            may_panic: false,
+        })
     }
 
     /// The same, on a loopback address that nobody else uses.
@@ -105,6 +116,15 @@ impl Node {
     /// The same with more in the environment of cargo's program.
     pub fn with_environment(self, environment: Vec<(String, String)>) -> Self {
         Self { program: Some((binaries::cofferd(), environment)), ..self }
+    }
+
+    /// The same, with or without accepting a panic in its daemon. By default one fails the test.
+    pub fn accepting_panics(self, may_panic: bool) -> Self {
+        Self { may_panic, ..self }
+    }
+
+    pub(crate) fn may_panic(&self) -> bool {
+        self.may_panic
     }
 
     /// What is removed with the node, and a name that nothing else on this host has.

@@ -557,6 +557,7 @@ impl Daemon {
         let alone = self.founding.lock().await;
         self.stop_working(Word::End).await;
         self.wind_down().await;
+        self.aside.stop().await;
         drop(alone);
         // What ends here is not there for another daemon.
         self.config.inheritance.supervisor.forget(FILES);

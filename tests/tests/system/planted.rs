@@ -33,7 +33,7 @@ impl Planted {
         let node = Node::for_test().expect("it was asked whether one can run");
         let environment: Vec<(&str, &str)> =
             self.bug.iter().map(|bug| ("COFFER_PLANTED", *bug)).collect();
-        node.running(binaries::cofferd(), &environment)
+        node.running(binaries::cofferd(), &environment).accepting_panics(self.bug.is_some())
     }
 
     fn nodes<const COUNT: usize>(&self) -> [Node; COUNT] {

@@ -5,24 +5,28 @@
 
 use std::num::NonZero;
 use std::thread::available_parallelism;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{getpriority_process, setpriority_process};
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::simulation;
 
 /// Where cores are short, these threads get a quarter of what others get: enough to let nodes in, and not felt.
 const NICE: i32 = 5;
+/// How long a stop waits for a thread that is in a blocking call.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Ends with what runs there.
-pub(crate) struct LowPriorityRuntime(Option<Runtime>);
+pub(crate) struct LowPriorityRuntime(Mutex<Option<Runtime>>);
 
 impl LowPriorityRuntime {
     /// Without threads of its own, and in a simulation, work goes where all other work is.
     pub(crate) fn start() -> Self {
         if simulation::simulation().is_some() {
-            return Self(None);
+            return Self(Mutex::new(None));
         }
         let cores = available_parallelism().map_or(1, NonZero::get);
         let runtime = Builder::new_multi_thread()
@@ -39,24 +43,36 @@ impl LowPriorityRuntime {
         let runtime = runtime.inspect_err(|error| {
             tracing::warn!(%error, "nodes have no thread of their own: many of them are felt by others");
         });
-        Self(runtime.ok())
+        Self(Mutex::new(runtime.ok()))
     }
 
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        match &self.0 {
+        let handle = self.0.lock().as_ref().map(|runtime| runtime.handle().clone());
+        match handle {
             Some(runtime) => runtime.spawn(work),
             None => tokio::spawn(work),
         }
+    }
+
+    /// Cancels all tasks and waits for the threads to exit.
+    ///
+    /// This must happen before the main runtime shuts down: connections that are served here have
+    /// timers of the main runtime, and polling those afterwards panics. Dropping is not enough,
+    /// because the tasks hold the daemon that owns this runtime.
+    pub(crate) async fn stop(&self) {
+        let Some(runtime) = self.0.lock().take() else { return };
+        // A panic there was already logged.
+        spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await.ok();
     }
 }
 
 impl Drop for LowPriorityRuntime {
     fn drop(&mut self) {
         // This may be in a task, which must not wait.
-        if let Some(runtime) = self.0.take() {
+        if let Some(runtime) = self.0.get_mut().take() {
             runtime.shutdown_background();
         }
     }

@@ -1,8 +1,13 @@
 //! The daemon's threads, and how they stop.
 
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tests::Node;
+use tests::cluster::nodes;
+use tests::http2::PREFACE;
+use tests::stranger::{Stranger, port};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[test]
 fn daemons_in_tests_have_several_worker_threads() {
@@ -16,4 +21,32 @@ fn daemons_in_tests_have_several_worker_threads() {
         names.filter(|name| name.starts_with("tokio-")).count() >= wanted
     });
     daemon.end();
+}
+
+/// Such a connection is served by the low-priority runtime, and has a timer of the main one.
+#[test]
+fn sigterm_with_open_anonymous_connections_does_not_panic() {
+    let Some([node]) = nodes::<1>() else { return };
+    let daemon = node.start_cluster();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let connect = async |number| {
+        let mut connection = Stranger::new(number).shake(port(&node)).await.unwrap();
+        connection.write_all(PREFACE).await.unwrap();
+        connection.flush().await.unwrap();
+        // The server's first frame shows that it serves the connection.
+        connection.read_u8().await.unwrap();
+        connection
+    };
+    let _open: Vec<_> = (1..=8).map(|number| runtime.block_on(connect(number))).collect();
+    daemon.end();
+}
+
+#[test]
+fn a_panic_in_the_daemons_log_fails_the_test() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start();
+    let log = node.scratch().path("cofferd.err");
+    fs::write(log, "thread 'cofferd-nodes' panicked at src/lib.rs:1:1:\n").unwrap();
+    let failure = catch_unwind(AssertUnwindSafe(|| daemon.end())).unwrap_err();
+    assert!(failure.downcast_ref::<String>().unwrap().starts_with("cofferd panicked"));
 }
