@@ -27,7 +27,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use docker_api::{Backend, Calls, Engine};
+use docker_api::{Backend, Calls, Engine, Protect};
 use futures_util::future::BoxFuture;
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
@@ -103,7 +103,9 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
             request
         });
         let engine = engine.clone().filter(|_| caller.owns_daemon());
-        let backend = Backend { calls: Calls::new(calls), engine, chance: entropy::random, quota };
+        let (calls, completions) = (Calls::new(calls), daemon.completions.clone());
+        let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
+        let backend = Backend { calls, engine, chance: entropy::random, quota, protect };
         tokio::spawn(async move {
             tokio::select! {
                 () = docker_api::serve(connection, backend) => {}

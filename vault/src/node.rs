@@ -54,6 +54,7 @@ use crate::manager::{
 };
 use crate::manager::{disk_lock, manager_poll, node_sessions};
 use crate::os::address::AddressError;
+use crate::os::completion::Completions;
 use crate::os::low_priority_runtime::LowPriorityRuntime;
 use crate::os::poll_limiter::PollLimiter;
 use crate::raft::View;
@@ -197,6 +198,8 @@ pub struct Daemon {
     pub(crate) turns: Arc<PollLimiter>,
     /// Where a crowd of nodes is served.
     pub(crate) aside: LowPriorityRuntime,
+    /// Calls of several steps, which continue when their client disconnects.
+    pub(crate) completions: Completions,
     pub(crate) broker: Arc<Broker>,
     pub(crate) relay: Arc<Relay>,
     /// Since when this node's Docker Engine does not answer.
@@ -281,6 +284,7 @@ impl Daemon {
             founding: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
             aside: LowPriorityRuntime::start(),
+            completions: Completions::default(),
             broker: Arc::default(),
             relay: Arc::default(),
             engine_silent_since,
@@ -549,6 +553,13 @@ impl Daemon {
             addr: own.addr,
             index: own.index,
         })
+    }
+
+    /// Waits for an init, join, leave, unlock or other role change; returns whether one was running.
+    pub(crate) async fn finish_role_change(&self) -> bool {
+        let is_running = self.founding.try_lock().is_err();
+        drop(self.founding.lock().await);
+        is_running
     }
 
     /// Ends the tasks, then consensus, then the delivery.

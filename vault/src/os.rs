@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod clock;
+pub(crate) mod completion;
 pub mod counters;
 pub mod disk_space;
 pub mod entropy;

@@ -215,10 +215,15 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let (draining, drained) = oneshot::channel();
     let ending = Ending { systemd, draining };
     let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(told_to_end));
+    let serving = async {
+        let served = serving.await;
+        daemon.completions.finished().await;
+        served
+    };
     let served = tokio::select! {
         served = serving => served,
         // Whoever follows logs or events would never hang up by himself.
-        () = drain(drained) => Ok(()),
+        () = drain(drained, &daemon) => Ok(()),
     };
     drop((volumes, credentials));
     if let Some(serving) = metrics {
@@ -336,12 +341,16 @@ fn end_signal() -> Result<impl Future<Output = ()>, StartError> {
 }
 
 /// Done some time after the end has begun: calls that are still open are then cut.
-async fn drain(begun: oneshot::Receiver<()>) {
+async fn drain(begun: oneshot::Receiver<()>, daemon: &Daemon) {
     // Without the word that the end has begun, serving ended by itself.
     if begun.await.is_err() {
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(DRAIN).await;
+    // A role change is never cut short, and its call gets time to answer and to be audited.
+    if daemon.finish_role_change().await {
+        tokio::time::sleep(DRAIN).await;
+    }
 }
 
 struct Ending {

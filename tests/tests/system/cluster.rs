@@ -6,6 +6,7 @@ mod away;
 mod comeback;
 mod external;
 mod forced;
+mod interrupted;
 mod joining;
 mod keys;
 mod leaders;

@@ -53,13 +53,11 @@ pub(crate) async fn ask<T>(
     ask_within(DEADLINE, call).await
 }
 
-/// For what must not be left half done: it goes on, though nobody may hear of its end.
-pub(crate) async fn ask_to_its_end<T: Send + 'static>(
-    call: impl Future<Output = Result<Response<T>, Status>> + Send + 'static,
+/// Waits longer, for a call that changes this node's role. The call continues after a timeout.
+pub(crate) async fn ask_to_its_end<T>(
+    call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Refused> {
-    let call = tokio::spawn(call);
-    let ended = async { call.await.unwrap_or_else(|_| Err(Status::internal("the call broke"))) };
-    ask_within(LONG_DEADLINE, ended).await
+    ask_within(LONG_DEADLINE, call).await
 }
 
 async fn ask_within<T>(

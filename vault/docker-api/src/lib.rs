@@ -31,6 +31,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -45,6 +46,9 @@ const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 /// Room for the headers of one request.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
+/// Wraps a change so that it runs to completion, even if its future is dropped.
+pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// What requests are answered with.
 #[derive(Clone)]
 pub struct Backend {
@@ -56,6 +60,8 @@ pub struct Backend {
     pub chance: fn() -> [u8; 4],
     /// The caller's memory quota for request bodies, in KiB.
     pub quota: Arc<Semaphore>,
+    /// Keeps a change that needs several calls going when its client disconnects.
+    pub protect: Protect,
 }
 
 /// Serves one connection until either side ends it.

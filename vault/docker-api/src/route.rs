@@ -1,8 +1,11 @@
 //! From a request to whoever answers it.
 
+use std::sync::Arc;
+
 use hyper::body::Body as _;
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
+use tokio::sync::oneshot;
 
 use crate::answer::{self, Answer, Body};
 use crate::query::{Query, decoded};
@@ -55,7 +58,7 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let (version, path) = versioned(&segments)?;
     let names: Option<Vec<String>> = path.iter().map(|segment| decoded(segment)).collect();
     let names = names.ok_or_else(|| Refused::bad("invalid path"))?;
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
     let method = request.method().clone();
     let is_own = match names.as_slice() {
         [first, ..] => !OF_ENGINE.contains(first),
@@ -72,7 +75,8 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let length = length.and_then(Result::ok).unwrap_or(usize::MAX).min(body::BYTES_MAX);
     let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     // Held until the request is answered.
-    let _reserved = backend.quota.try_acquire_many(length).map_err(|_| answer::too_many())?;
+    let reserved = Arc::clone(&backend.quota).try_acquire_many_owned(length);
+    let reserved = reserved.map_err(|_| answer::too_many())?;
     if let ["networks", rest @ ..] = names.as_slice() {
         return networks::answer(backend, rest, &query, request).await;
     }
@@ -86,7 +90,16 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let body =
         if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
     let words = credentials::sent(&head.headers)?;
-    Box::pin(change(backend, (method.as_str(), &names), &query, (&body, words), version)).await
+    let (owned, (sender, answer)) = (backend.clone(), oneshot::channel());
+    (backend.protect)(Box::pin(async move {
+        let _reserved = reserved;
+        let names: Vec<&str> = path.iter().map(String::as_str).collect();
+        let changed = change(&owned, (method.as_str(), &names), &query, (&body, words), version);
+        // The client may have disconnected.
+        sender.send(changed.await).ok();
+    }))
+    .await;
+    answer.await.expect("a change that has finished has sent its answer")
 }
 
 fn nowhere() -> Refused {

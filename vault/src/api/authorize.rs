@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
-use vault_core::access::{Call, Caller, Need, Rights, Who, may};
+use vault_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
 use vault_core::attribution::{Attribution, Note};
 use vault_core::command::Actor;
 use vault_core::id::ObjectId;
@@ -108,13 +108,22 @@ where
                     return Ok(response);
                 }
             };
-            let answer = inner.call(request);
-            let response = if is_one_change { one_call(answer).await? } else { answer.await? };
-            visit.record(&gate.daemon, &response);
-            Ok(match reserved {
-                Some(reserved) => quota::answer(response, reserved).await,
-                None => response,
-            })
+            let protection = visit.call.filter(|call| !is_cancellable(*call));
+            let protection = protection.map(|_| gate.daemon.completions.clone());
+            // The deadline, the audit record and the quota stay with a call that loses its client.
+            let answer = async move {
+                let answer = inner.call(request);
+                let response = if is_one_change { one_call(answer).await? } else { answer.await? };
+                visit.record(&gate.daemon, &response);
+                Ok(match reserved {
+                    Some(reserved) => quota::answer(response, reserved).await,
+                    None => response,
+                })
+            };
+            match protection {
+                Some(completions) => completions.protect(answer).await,
+                None => answer.await,
+            }
         })
     }
 }
@@ -250,6 +259,17 @@ fn detail_of(response: &Response<Body>) -> String {
     let status = is_refused.then(|| Status::from_header_map(response.headers())).flatten();
     let text = status.as_ref().and_then(|status| status.message().split(". ").next());
     text.unwrap_or_default().chars().take(DETAIL_LETTERS_MAX).collect()
+}
+
+/// Whether a call may be dropped at any point when its client disconnects: it only reads, or it
+/// proposes one command, which applies as a whole or not at all. All others run to completion.
+fn is_cancellable(call: Call) -> bool {
+    matches!(
+        call.who(),
+        Who::Login
+            | Who::Right(Verb::See | Verb::Read, _)
+            | Who::Right(_, Kind::Secret | Kind::Config | Kind::Service)
+    )
 }
 
 /// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take

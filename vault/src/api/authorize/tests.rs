@@ -124,3 +124,55 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
     assert_eq!(seen, records_wanted);
     daemon.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_change_finishes_and_is_audited() {
+    let (_folder, daemon) = daemon().await;
+    let uid = rustix::process::geteuid().as_raw();
+    let changes = [
+        Call::SwarmInit,
+        Call::SwarmJoin,
+        Call::SwarmLeave,
+        Call::SwarmUnlock,
+        Call::SwarmUpdate,
+        Call::SwarmUnlockKey,
+        Call::BackupRestore,
+        Call::NodesUpdate,
+        Call::NodesReenroll,
+        Call::RootsRotate,
+        Call::AccessInvite,
+        Call::PolicyApply,
+    ];
+    for call in changes.into_iter().chain([Call::NodesList, Call::SecretsCreate]) {
+        // The handler and this test meet twice: when it has started, and when it may finish.
+        let meeting = Arc::new(tokio::sync::Barrier::new(2));
+        let handler = Arc::clone(&meeting);
+        let inner = service_fn(move |_: Request<Body>| {
+            let meeting = Arc::clone(&handler);
+            async move {
+                meeting.wait().await;
+                meeting.wait().await;
+                Ok::<_, Infallible>(Response::new(Body::empty()))
+            }
+        });
+        let request = Request::builder().uri(call.path()).extension(Peer { uid, ..PEER });
+        let gate = GateLayer::new(Arc::clone(&daemon)).layer(inner);
+        let client = tokio::spawn(gate.oneshot(request.body(Body::empty()).unwrap()));
+        meeting.wait().await;
+        client.abort();
+        client.await.unwrap_err();
+        let is_running = Arc::strong_count(&meeting) > 1;
+        assert_eq!(is_running, changes.contains(&call), "{call:?}");
+        if is_running {
+            meeting.wait().await;
+        }
+        daemon.completions.finished().await;
+    }
+    let audit = daemon.manager().unwrap().audit().clone();
+    audit.flush().unwrap();
+    let records = crate::audit::tests::all(&audit);
+    for call in changes {
+        assert!(records.iter().any(|one| one.actor.call == call.number()), "{call:?}");
+    }
+    daemon.end().await;
+}

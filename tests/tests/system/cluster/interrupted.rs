@@ -1,0 +1,75 @@
+//! Calls of several steps finish although their client disconnects or the daemon gets SIGTERM.
+
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tests::cluster::{form, nodes, status};
+use tests::processes::{Process, first_with_argument};
+use tests::{Node, holds_for, wait_for, wait_until};
+
+/// Runs a command until it waits for the node's task to stop, then kills the client. Returns the
+/// task, which runs until the test kills it.
+fn interrupt(node: &Node, args: &[&str]) -> Process {
+    let marker = format!("stubborn-{}", node.scratch().name());
+    let script =
+        format!("trap 'echo stopping' TERM; echo up; while :; do sleep 0.05; done # {marker}");
+    let create = ["service", "create", "--name", "web", "--stop-grace-period", "1m"];
+    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    node.logs_with("web", "up");
+    let task = wait_for("the task runs", || first_with_argument(&marker));
+    let mut client = node.coffer_command(args).stdout(Stdio::null()).spawn().unwrap();
+    node.logs_with("web", "stopping");
+    client.kill().unwrap();
+    client.wait().unwrap();
+    // One round trip gives the daemon time to notice the disconnect.
+    status(node);
+    task
+}
+
+#[test]
+fn an_interrupted_force_new_cluster_finishes() {
+    let Some([node]) = nodes::<1>() else { return };
+    let _daemon = node.start_cluster();
+    let task = interrupt(&node, &["swarm", "init", "--force-new-cluster", "-y"]);
+    task.signal(Signal::KILL).unwrap();
+    wait_until("the new cluster runs the service", || {
+        let marker = format!("stubborn-{}", node.scratch().name());
+        !task.lives() && first_with_argument(&marker).is_some()
+    });
+}
+
+#[test]
+fn an_interrupted_leave_finishes_even_after_sigterm() {
+    let Some([node]) = nodes::<1>() else { return };
+    let mut daemon = node.start_cluster();
+    let task = interrupt(&node, &["swarm", "leave", "--force"]);
+    daemon.signal(Signal::TERM);
+    // Other calls are cut after two seconds.
+    holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_ended());
+    task.signal(Signal::KILL).unwrap();
+    daemon.end();
+    let _daemon = node.start();
+    node.coffer(&["swarm", "leave"]).refused_by_daemon("This node is not part of a swarm");
+}
+
+/// The route first looks the service up and then removes it.
+#[test]
+fn an_interrupted_docker_request_finishes() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let (daemons, node) = (form(&nodes), &nodes[0]);
+    node.service("web", &[], "exec sleep 1000");
+    daemons[1].signal(Signal::STOP);
+    let mut client = UnixStream::connect(node.socket()).unwrap();
+    client.write_all(b"DELETE /services/web HTTP/1.1\r\nHost: d\r\n\r\n").unwrap();
+    wait_until("reads wait for a majority", || node.coffer(&["status"]).code == Some(2));
+    drop(client);
+    status(node);
+    daemons[1].signal(Signal::CONT);
+    wait_until("the service is removed", || {
+        let listed = node.coffer(&["service", "ls", "-q"]);
+        listed.code == Some(0) && listed.stdout.is_empty()
+    });
+}
