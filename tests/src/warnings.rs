@@ -43,6 +43,7 @@ const CLIENTS: &str =
 
 pub const WARNINGS: &[Warning] = &[
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
+    urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} does not answer", &["CofferManagerSilent"], LOSSES),
     urgent("the certificate of manager {name} has ended", &["CofferCertificateEnds"], ALONE),
     other("the certificate of manager {name} ends in {} days", &["CofferCertificateEnds"], PAIR),

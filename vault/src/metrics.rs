@@ -8,22 +8,18 @@ mod text;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use hyper::StatusCode;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 use vault_core::probe::{self, Serving as ServingFacts, Standing};
 
 use crate::manager::Manager;
 use crate::node::{CallError, Daemon};
 use crate::storage::watch::DiskState;
 
-/// How long readiness waits for a read that all managers stand behind: some elections fit in.
-const READ_PATIENCE: Duration = Duration::from_secs(2);
-/// Such reads at one time while no leader is known: half of all answers. Further requests are told at once.
+/// Readiness reads at one time while no leader is known: half of all answers. Further requests are told at once.
 const READS_WITHOUT_LEADER_MAX: usize = 8;
 
 /// A metrics address that is refused.
@@ -129,8 +125,7 @@ async fn look_closely(
     if permit.is_err() && !serving.has_leader {
         return standing;
     }
-    let read = timeout(READ_PATIENCE, manager.consensus().read());
-    let is_caught_up = matches!(read.await, Ok(Ok(_)));
+    let is_caught_up = cluster_health::can_read(&manager).await;
     // Whoever answered for the read leads, whatever was heard of him before.
     let has_leader = serving.has_leader || is_caught_up;
     Standing::Manager(ServingFacts { is_caught_up, has_leader, ..serving })

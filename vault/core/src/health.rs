@@ -58,6 +58,8 @@ pub struct Facts {
     /// The manager that is asked.
     pub hostname: String,
     pub has_leader: bool,
+    /// A linearizable read was just tried on this manager, and did not succeed in time.
+    pub has_failed_read: bool,
     /// Without a leader: managers that do not answer either.
     pub missing: Vec<String>,
     /// Where a manager answers that belongs to a new cluster, made of this one without the manager that is asked.
@@ -175,6 +177,11 @@ fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             true,
             format!("the other managers went on without this one: {addr} belongs to a new cluster that was made since"),
             "here: coffer swarm leave --force, then join again with the command that coffer swarm join-token manager shows there",
+        )),
+        None if facts.has_leader && facts.has_failed_read => all.push(warning(
+            true,
+            "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
+            "use another manager or --stale; if this lasts, check this manager's disk and network",
         )),
         None if facts.has_leader => {}
         None => all.push(warning(

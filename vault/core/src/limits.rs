@@ -355,6 +355,8 @@ pub const CERTIFICATE_LIFETIME_SECS_MAX: u64 = 3_650 * 86_400;
 pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
 /// Milliseconds after which a leader that nobody hears counts as none: two elections at their longest.
 pub const LEADER_SILENT_MS: u64 = 2_000;
+/// How long `status`, readiness and metrics wait for a linearizable read. An election fits in.
+pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS);
 /// How long the other managers have to say what they know, when somebody asks how the cluster stands: far more than they need.
 pub const REPORT_PATIENCE: Duration = Duration::from_secs(1);
 /// For how long they are not asked again: a scraper and somebody at a terminal may come together.

@@ -43,7 +43,10 @@ pub fn unready(standing: Standing) -> Vec<String> {
             reasons.push("no leader is known".to_owned());
         }
         Standing::Manager(Serving { is_caught_up: false, .. }) => {
-            reasons.push("it has not caught up with the leader".to_owned());
+            reasons.push(
+                "a read timed out: it has not caught up, or the leader lost its majority"
+                    .to_owned(),
+            );
         }
         Standing::Manager(_) => {}
     }

@@ -20,7 +20,7 @@ use rustls::ClientConfig;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use vault_core::id::NodeId;
-use vault_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
+use vault_core::limits::{HEALTH_READ_TIMEOUT, RENEW_LOOK_EVERY, RENEW_RETRY, SESSION_RETRY_FIRST};
 use vault_core::manager_list::{ListedManager, Remembered};
 use vault_core::node::{Availability, Role};
 use vault_memory::GuardError;
@@ -196,6 +196,17 @@ impl Worker {
     /// How it stands with the managers.
     pub fn seen(&self) -> Seen {
         self.seen.borrow().clone()
+    }
+
+    /// Has the leader make a linearizable read, and returns whether that succeeded in time.
+    pub(crate) async fn can_read(&self) -> bool {
+        let read = async {
+            // After an election it takes a new session.
+            while self.assigned.report(&[]).await.is_err() {
+                sleep(SESSION_RETRY_FIRST).await;
+            }
+        };
+        timeout(HEALTH_READ_TIMEOUT, read).await.is_ok()
     }
 
     /// Returns once it has a session.

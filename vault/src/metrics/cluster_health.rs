@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use pki::identity::Claim;
 use pki::pem::pem_to_der;
+use tokio::time::timeout;
 use vault_core::clocks::Difference;
 use vault_core::health::{Facts, ManagerFacts, Warning};
 use vault_core::id::NodeId;
+use vault_core::limits::HEALTH_READ_TIMEOUT;
 use vault_core::node::{Node, NodeStatus};
 use vault_core::schedule::{ServiceTroubles, troubles};
 use vault_core::state::State;
@@ -41,8 +43,10 @@ impl ClusterHealth {
     /// As all managers that answer know it together.
     pub(crate) async fn ask(manager: &Manager) -> Self {
         manager.reports().leader_or_none(manager).await;
+        // Without a leader the time for an election has already passed.
+        let has_read = manager.consensus().standing().leader.is_some() && can_read(manager).await;
         let answers = manager.reports().ask(manager).await;
-        let mut health = Self::with(manager, &answers);
+        let mut health = Self::with(manager, &answers, Some(has_read));
         // Without a leader nobody records what tasks do.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
@@ -52,10 +56,11 @@ impl ClusterHealth {
 
     /// As this manager alone knows it, and without a look at every task.
     pub(crate) fn of(manager: &Manager) -> Self {
-        Self::with(manager, &Answers::new())
+        Self::with(manager, &Answers::new(), None)
     }
 
-    fn with(manager: &Manager, answers: &Answers) -> Self {
+    /// `has_read` is the outcome of a linearizable read, if one was just tried.
+    fn with(manager: &Manager, answers: &Answers, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
         let mut standing = manager.consensus().standing();
         let own = manager.node_id().to_string();
@@ -73,15 +78,17 @@ impl ClusterHealth {
                 member.silent_millis = None;
             }
         }
+        let has_leader = has_leader(&standing, leader, has_read);
+        standing.leader = standing.leader.filter(|_| has_leader);
         let managers = managers(manager, &view, &standing);
         let state = &view.state;
-        let has_leader = standing.leader.is_some() && !standing.has_lost_quorum();
         let is_missing = |one: &&Seen| answers.get(&one.node_id) == Some(&Heard::Silence);
         let missing = managers.iter().filter(|_| !has_leader).filter(is_missing);
         let facts = Facts {
             now_secs: clock::now().secs(),
             hostname: hostname(&view, manager.node_id()),
             has_leader,
+            has_failed_read: has_read == Some(false),
             missing: missing.map(|one| one.facts.hostname.clone()).collect(),
             left_behind_by: manager.reports().left_behind_by(),
             last_index,
@@ -122,6 +129,29 @@ impl ClusterHealth {
     }
 }
 
+/// Tries a linearizable read, which needs a leader that a majority confirms right now.
+pub(super) async fn can_read(manager: &Manager) -> bool {
+    matches!(timeout(HEALTH_READ_TIMEOUT, manager.consensus().catch_up()).await, Ok(Ok(_)))
+}
+
+/// Decides whether there is a leader with a majority. A leader without one still sends heartbeats,
+/// so after a failed read a follower trusts only the leader's own `report`.
+fn has_leader(standing: &Standing, report: Option<&Report>, has_read: Option<bool>) -> bool {
+    let Some(leader) = standing.leader_member() else {
+        return standing.leader.is_some() && has_read != Some(false);
+    };
+    match has_read {
+        // A leader that restarted has never been acknowledged.
+        None | Some(false) if standing.is_leader => {
+            let is_acknowledged = standing.millis_since_quorum.is_some();
+            (is_acknowledged || standing.is_only_voter(leader.raft_id))
+                && !standing.has_lost_quorum()
+        }
+        Some(false) => report.is_some_and(|report| report.leader_id == leader.node_id),
+        None | Some(true) => true,
+    }
+}
+
 /// Of nodes that are there: what one that is down said last may be otherwise by now.
 fn silent_engines(state: &State) -> Vec<String> {
     let is_silent = |node: &&Arc<Node>| {
@@ -143,7 +173,8 @@ fn silent_engines(state: &State) -> Vec<String> {
 fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&'a Report> {
     let leader = &standing.leader_member()?.node_id;
     match answers.get(leader)? {
-        Heard::Report(report) if report.leader_id == *leader => Some(report),
+        // A leader that lost its majority names no leader, but still lists its followers.
+        Heard::Report(report) if !report.followers.is_empty() => Some(report),
         Heard::Report(_) | Heard::Refusal | Heard::LeftBehind | Heard::Silence => None,
     }
 }

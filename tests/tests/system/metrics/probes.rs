@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tests::cluster::{join, nodes, token};
+use rustix::process::Signal;
+use tests::cluster::{join, leader, nodes, status, token, voters};
 use tests::http::{Answer, ask};
 use tests::{Node, holds_for, wait_until};
 
@@ -74,6 +75,38 @@ fn without_a_majority_a_manager_is_alive_and_not_ready() {
     let again = second.start();
     wait_until("it is ready again", || ask(&addr, "/readyz").status == 200);
     drop(again);
+}
+
+/// The leader keeps sending heartbeats to the follower, and at first keeps the worker's session.
+#[test]
+fn no_node_is_healthy_without_a_majority() {
+    let Some(nodes) = nodes::<5>() else { return };
+    let (daemons, addrs): (Vec<_>, Vec<_>) = nodes.iter().map(start).unzip();
+    nodes[0].coffer(&["swarm", "init"]).said();
+    for (node, role) in nodes[1..].iter().zip(["manager", "manager", "manager", "worker"]) {
+        join(node, &nodes[0], &token(&nodes[0], role)).said();
+    }
+    wait_until("four managers vote", || voters(&nodes[0]) == 4);
+    let code = |at: usize| nodes[at].coffer(&["status"]).code;
+    wait_until("all are healthy", || (0..5).all(|at| code(at) == Some(0)));
+    let leads = leader(&nodes.each_ref());
+    let (follower, lost) = ((leads + 1) % 4, [(leads + 2) % 4, (leads + 3) % 4]);
+    for at in lost {
+        daemons[at].signal(Signal::KILL);
+        wait_until("it has exited", || status(&nodes[at]).is_none());
+    }
+    std::thread::scope(|scope| {
+        for at in [leads, follower, 4] {
+            scope.spawn(move || assert_eq!(code(at), Some(2), "node {at}"));
+        }
+        scope.spawn(|| assert_eq!(ask(&addrs[follower], "/readyz").status, 503));
+        let page = ask(&addrs[follower], "/metrics").body;
+        assert!(!page.contains("\ncoffer_warnings{urgent=\"true\"} 0\n"), "{page}");
+    });
+    wait_until("the follower names no leader", || {
+        status(&nodes[follower]).is_some_and(|status| status["LeaderID"] == "")
+    });
+    assert!(ask(&addrs[follower], "/metrics").body.contains("\ncoffer_raft_leader_known 0\n"));
 }
 
 #[test]

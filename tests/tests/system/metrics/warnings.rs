@@ -146,7 +146,9 @@ fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
         let row = WARNINGS.iter().find(|row| row.is(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
     };
-    one.warnings().iter().map(|(text, _)| row(text)).collect()
+    // Only the manager that is asked knows whether its own read succeeded.
+    let is_shared = |text: &&str| *text != "this manager cannot serve reads";
+    one.warnings().iter().map(|(text, _)| row(text)).filter(is_shared).collect()
 }
 
 /// Returns once none of these tells of it any more.

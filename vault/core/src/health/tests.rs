@@ -18,6 +18,7 @@ fn healthy() -> Facts {
         now_secs: 3_600,
         hostname: "a".into(),
         has_leader: true,
+        has_failed_read: false,
         missing: Vec::new(),
         left_behind_by: None,
         last_index: 100,
@@ -92,7 +93,8 @@ fn a_healthy_cluster_has_nothing_to_look_at() {
 #[test]
 fn each_trouble_has_its_warning_and_its_cure() {
     type Change = fn(&mut Facts);
-    let rows: [(Change, bool, &str); 27] = [
+    let rows: [(Change, bool, &str); 28] = [
+        (|facts| facts.has_failed_read = true, true, "cannot serve reads"),
         (|facts| facts.has_leader = false, true, "no leader: "),
         (without_two, true, "no leader, and b, c do not answer: "),
         (left_behind, true, "managers went on without this one: 10.0.0.1:2377"),

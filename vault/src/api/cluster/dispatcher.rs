@@ -177,6 +177,10 @@ impl Dispatcher for Daemon {
         let session = session_id(&said.session_id)?;
         let manager = self.manager()?;
         manager.sessions().beat(id, session).map_err(|error| of_session(&error))?;
+        if said.updates.is_empty() {
+            // A worker's `status` asks in this way whether the managers have a majority.
+            manager.read().await?;
+        }
         let reports = assignments::reports(&manager.consensus().view().state, id, said.updates)?;
         if !reports.is_empty() {
             let may = manager.sessions().may_write(id, session).await;

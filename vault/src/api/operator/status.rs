@@ -31,13 +31,20 @@ pub(in crate::api) fn locked() -> v1::StatusResponse {
 }
 
 /// The screen of a worker: what it knows of itself, and through whom it is in touch.
-pub(in crate::api) fn working(worker: &Worker) -> v1::StatusResponse {
+pub(in crate::api) async fn working(worker: &Worker) -> v1::StatusResponse {
+    let has_read = worker.seen().through.is_some() && worker.can_read().await;
+    let no_majority = v1::Warning {
+        text: "the managers did not confirm in time that they have a majority".to_owned(),
+        cure: "run coffer status on a manager; tasks here keep running".to_owned(),
+        urgent: true,
+    };
     let through = worker.seen().through;
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         certificate_end: worker.claim().map_or(0, |claim| claim.not_after_secs),
+        warnings: if has_read { Vec::new() } else { vec![no_majority] },
         worker: Some(v1::WorkerState {
             manager_addr: through.map_or_else(String::new, |peer| peer.addr),
         }),

@@ -151,8 +151,9 @@ impl Swarm for Daemon {
             Ok(_) => Ok(Response::new(status::screen(&Reader::of(self, &request)?).await)),
             Err(CallError::Locked) => Ok(Response::new(status::locked())),
             Err(CallError::Worker) => {
-                let screen = self.worker().map(|worker| status::working(&worker));
-                Ok(Response::new(screen.unwrap_or_default()))
+                let changing = || Status::unavailable("this node is changing its role: try again");
+                let worker = self.worker().ok_or_else(changing)?;
+                Ok(Response::new(status::working(&worker).await))
             }
             Err(error) => Err(error.into()),
         }

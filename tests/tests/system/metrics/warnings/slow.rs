@@ -44,6 +44,7 @@ fn a_manager_behind_a_slow_link_is_told_of_by_all() {
     runs(slow);
     let watched = all.each_ref();
     told("manager {name} is {behind} entries behind", &watched);
+    told("this manager cannot serve reads", &[&all[slow]]);
     proxies.heal();
     cured("manager {name} is {behind} entries behind", &watched);
 }
