@@ -449,6 +449,19 @@ pub(crate) enum NodeCommand {
         #[arg(value_name = "NODE", required = true)]
         references: Vec<String>,
     },
+    /// Rotate the key and certificate of nodes
+    ///
+    /// Waits for each node in turn, and exits with 1 if one does not renew. A node that is down
+    /// renews when it returns.
+    #[command(after_help = "Example:\n  coffer node renew host-2")]
+    Renew {
+        /// Exit immediately instead of waiting for the new certificates
+        #[arg(short, long)]
+        detach: bool,
+        /// IDs, unique prefixes of them, host names, or self
+        #[arg(value_name = "NODE", required = true)]
+        references: Vec<String>,
+    },
     /// Let a node rejoin after its certificate expired, or a worker that lost its files
     ///
     /// A node that was offline rejoins by itself for 30 days after its certificate expired. After that, and for a manager

@@ -157,6 +157,9 @@ async fn node_command(host: &Host, command: NodeCommand) -> Result<(), Failure> 
         NodeCommand::Demote { references } => node::demote(host, &references).await,
         NodeCommand::Update(args) => node::update(host, args).await,
         NodeCommand::Confirm { references } => node::confirm(host, &references).await,
+        NodeCommand::Renew { detach, references } => {
+            node::renew::renew(host, detach, &references).await
+        }
         NodeCommand::Reenroll(args) => node::reenroll(host, args).await,
         NodeCommand::Rm { force, references } => node::remove(host, force, &references).await,
     }

@@ -290,6 +290,8 @@ pub(crate) struct Node {
     pub(crate) certificate_end: u64,
     /// Whether its host name and engine labels are more than its own word.
     pub(crate) is_confirmed: bool,
+    /// Whether it was asked for a new certificate and does not have one yet.
+    pub(crate) is_renewal_pending: bool,
     pub(crate) machine: Machine,
 }
 

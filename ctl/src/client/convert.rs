@@ -59,6 +59,7 @@ pub(super) fn node(wire: v1::Node, self_id: &str) -> Result<Node, CallError> {
         updated_at: wire.updated_at,
         certificate_end: wire.certificate_end,
         is_confirmed: !wire.unconfirmed,
+        is_renewal_pending: wire.renewal_pending,
         machine: Machine {
             os: wire.os,
             architecture: wire.architecture,

@@ -147,6 +147,13 @@ impl Client {
         Ok(())
     }
 
+    /// Asks a node to renew its certificate, without waiting for it.
+    pub(crate) async fn renew_node(&self, id: &str) -> Result<(), CallError> {
+        let request = v1::RenewNodeRequest { reference: id.to_owned() };
+        self.ask(self.nodes_client().renew(request)).await?;
+        Ok(())
+    }
+
     pub(crate) async fn reenroll_node(
         &self,
         reference: &str,

@@ -1,6 +1,7 @@
 //! `coffer node`: the nodes of the cluster.
 
 mod pretty;
+pub(crate) mod renew;
 
 use serde_json::Value;
 use serde_json::json;
@@ -142,6 +143,7 @@ fn document(node: &Node) -> Value {
         "Description": description(node),
         "CertificateEnd": node.certificate_end,
         "Confirmed": node.is_confirmed,
+        "RenewalPending": node.is_renewal_pending,
         "Status": { "State": node.state.to_lowercase(), "Addr": node.addr },
     });
     if let Some(message) = message(node) {
@@ -292,6 +294,7 @@ mod tests {
             updated_at: 0,
             certificate_end: 0,
             is_confirmed: true,
+            is_renewal_pending: false,
             machine: crate::objects::Machine::default(),
         };
         let mut silent = node("b", "", false);

@@ -375,6 +375,10 @@ impl Nodes for Answers {
         answer(v1::ChangeResponse { index: 1 })
     }
 
+    async fn renew(&self, _: Request<v1::RenewNodeRequest>) -> Answer<v1::ChangeResponse> {
+        answer(v1::ChangeResponse { index: 1 })
+    }
+
     async fn reenroll(
         &self,
         request: Request<v1::ReenrollNodeRequest>,

@@ -62,7 +62,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -166,6 +166,9 @@ pub mod command {
         PublishAudit(super::AuditManager),
         #[prost(message, tag = "120")]
         Configure(super::ChangeSettings),
+        /// The ID of a node that is to renew its certificate.
+        #[prost(string, tag = "150")]
+        RequestRenewal(::prost::alloc::string::String),
     }
 }
 /// Who asked: absent for the daemon's own commands.

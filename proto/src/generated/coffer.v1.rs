@@ -4515,6 +4515,11 @@ pub struct RemoveNodeRequest {
     pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewNodeRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReenrollNodeRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
@@ -4753,6 +4758,9 @@ pub struct Node {
     /// Whether its host name or engine labels are its own word alone.
     #[prost(bool, tag = "30")]
     pub unconfirmed: bool,
+    /// The node was asked to renew its certificate, and no new one has been issued since.
+    #[prost(bool, tag = "150")]
+    pub renewal_pending: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {}
@@ -8177,6 +8185,25 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Nodes", "Reenroll"));
             self.inner.unary(req, path, codec).await
         }
+        /// Asks a node to rotate its key and certificate. `Node.renewal_pending` shows the progress.
+        pub async fn renew(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewNodeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Nodes/Renew");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Nodes", "Renew"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8228,6 +8255,11 @@ pub mod nodes_server {
             tonic::Response<super::ReenrollNodeResponse>,
             tonic::Status,
         >;
+        /// Asks a node to rotate its key and certificate. `Node.renewal_pending` shows the progress.
+        async fn renew(
+            &self,
+            request: tonic::Request<super::RenewNodeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct NodesServer<T> {
@@ -8550,6 +8582,49 @@ pub mod nodes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReenrollSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Nodes/Renew" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewSvc<T: Nodes>(pub Arc<T>);
+                    impl<T: Nodes> tonic::server::UnaryService<super::RenewNodeRequest>
+                    for RenewSvc<T> {
+                        type Response = super::ChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewNodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::renew(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -68,6 +68,8 @@ fn an_engine_joins_as_a_worker_and_is_shown_drained_and_removed() {
     cluster::wait_listed(&node, &id, "Ready");
     let kinds = node.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).said();
     assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
+    let renewed = node.coffer(&["node", "renew", &id]).said();
+    assert!(renewed.ends_with("has a new certificate.\n"), "{renewed}");
     let promoted = node.coffer(&["node", "promote", &id]);
     assert!(promoted.stderr.contains("is a Docker Engine"), "{promoted:?}");
     node.coffer(&["node", "update", "--availability", "drain", &id]).said();

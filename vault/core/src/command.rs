@@ -127,6 +127,8 @@ pub enum Action {
     EndFormerKeys(NodeId, KeyPin),
     /// A node may come back until then, however long its certificate has ended: seconds since 1970.
     Reenroll(NodeId, u64),
+    /// Asks a node to rotate its key and certificate, now or when it returns.
+    RequestRenewal(NodeId),
     UpdateNode(NodeUpdate),
     /// An operator knows that the node is what it says.
     ConfirmNode(NodeId, Confirmed),
@@ -188,6 +190,7 @@ impl Action {
             | Self::RenewNode(id, ..)
             | Self::EndFormerKeys(id, _)
             | Self::Reenroll(id, _)
+            | Self::RequestRenewal(id)
             | Self::PlaceManager(id, _)
             | Self::DescribeNode(id, _)
             | Self::ConfirmNode(id, _)

@@ -101,6 +101,7 @@ impl State {
             | Action::RenewNode(..)
             | Action::EndFormerKeys(..)
             | Action::Reenroll(..)
+            | Action::RequestRenewal(_)
             | Action::PlaceManager(..)
             | Action::DescribeNode(..)
             | Action::ConfirmNode(..)

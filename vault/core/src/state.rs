@@ -249,6 +249,7 @@ impl State {
             Action::EndFormerKeys(id, pin) => self.end_former_keys(stamp, id, pin),
             Action::PlaceManager(id, place) => self.place_manager(stamp, id, place),
             Action::DescribeNode(id, said) => self.describe_node(stamp, id, *said),
+            Action::RequestRenewal(id) => self.request_renewal(stamp, id),
             Action::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
             Action::UpdateNode(update) => self.update_node(stamp, update),
             Action::ConfirmNode(id, known) => self.confirm_node(stamp, id, known),

@@ -334,6 +334,7 @@ pub(super) fn node(node: &Node, leader: &str) -> v1::Node {
         runs_images: node.machine.runs_images,
         engine_silent_since: node.machine.engine_silent_since.map_or(0, nanos),
         unconfirmed: !node.is_confirmed(),
+        renewal_pending: node.trust.asked_secs.is_some(),
     }
 }
 

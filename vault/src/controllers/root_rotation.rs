@@ -110,7 +110,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
     }
     if told.is_to_renew {
         own_certificate::renew(manager).await?;
-        tracing::info!("this manager has a certificate of another root");
+        tracing::info!("this manager has a new certificate, as requested");
     }
     Ok(())
 }

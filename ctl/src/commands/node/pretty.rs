@@ -129,6 +129,7 @@ mod tests {
             updated_at: 0,
             certificate_end: 86_400 * 90,
             is_confirmed: false,
+            is_renewal_pending: false,
             machine: Machine::default(),
         }
     }

@@ -50,6 +50,7 @@ fn a_member_of_the_sockets_group_makes_no_manager_and_runs_nothing_as_root() {
             &["node", "update", "--role", "manager", "--label-add", "a=b", &worker],
             &["node", "reenroll", &id(&managers[1])],
             &["node", "reenroll", &worker],
+            &["node", "renew", &worker],
             &["swarm", "ca", "--rotate", "--detach"],
             &["swarm", "update", "--autolock=true"],
             &["swarm", "unlock-key"],

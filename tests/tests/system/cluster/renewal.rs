@@ -1,6 +1,6 @@
 //! Certificates end after 90 days; managers renew their own long before.
 
-use tests::cluster::{form, nodes, status};
+use tests::cluster::{form, id, join, listed, nodes, status, token};
 use tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
@@ -84,4 +84,39 @@ fn a_certificate_that_cannot_be_written_is_tried_again_and_locks_nobody_out() {
     std::fs::remove_dir(&in_the_way).expect("it is empty");
     wait_until("it is renewed", || daemons[1].log().contains("this manager has a new certificate"));
     assert!(writes(&nodes[1], "afterwards"), "{}", daemons[1].log());
+}
+
+#[test]
+fn node_renew_rotates_one_certificate_on_demand() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes[..2]);
+    let _worker = nodes[2].start();
+    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
+    let (ids, by) = (nodes.each_ref().map(id), &nodes[1]);
+    let issued = || by.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).said();
+    let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
+    for (node, id) in nodes.iter().zip(&ids) {
+        let (count, file) = (issued().lines().count(), identity(node));
+        let said = by.coffer(&["node", "renew", id]).said();
+        assert!(said.ends_with(&format!("Node {id} has a new certificate.\n")), "{said}");
+        assert!(issued().lines().count() > count);
+        wait_until("the node has stored its new key", || identity(node) != file);
+    }
+    let audit = by.coffer(&["audit", "tail", "-n", "1000"]).said();
+    assert!(audit.contains("Renew"), "{audit}");
+    assert!(writes(by, "after"));
+
+    // With a third manager, one can be down.
+    by.coffer(&["node", "promote", &ids[2]]).said();
+    wait_until("three managers vote", || tests::cluster::voters(by) == 3);
+    daemons.remove(0).end();
+    wait_until("it is down", || listed(by, &ids[0]).starts_with("Down"));
+    by.coffer(&["node", "renew", "-d", &ids[0]]).said();
+    let down = by.coffer(&["node", "renew", &ids[0]]);
+    assert!(down.code == Some(1) && down.stderr.contains("when it returns"), "{down:?}");
+    let _again = nodes[0].start();
+    wait_until("it has renewed", || {
+        let pending = ["node", "inspect", "-f", "{{.RenewalPending}}", &ids[0]];
+        by.coffer(&pending).stdout == "false\n"
+    });
 }

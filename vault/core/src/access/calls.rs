@@ -119,6 +119,7 @@ calls! {
     NodesUpdate = 12, "/coffer.v1.Nodes/Update", Who::Right(Write, Node);
     NodesRemove = 13, "/coffer.v1.Nodes/Remove", Who::Right(Remove, Node);
     NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", Who::Right(Write, Node);
+    NodesRenew = 410, "/coffer.v1.Nodes/Renew", Who::Right(Write, Node);
     NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", Who::Right(Write, Node);
     SecretsCreate = 20, "/coffer.v1.Secrets/Create", Who::Right(Write, Secret);
     SecretsList = 21, "/coffer.v1.Secrets/List", Who::Right(See, Secret);

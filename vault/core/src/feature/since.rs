@@ -22,7 +22,7 @@ pub fn since(action: &Action) -> Level {
         Action::CreateToken(new) => of_token(&new.purpose),
         Action::Access(step) => of_access(step),
         Action::SetApiRoot(..) | Action::Read(_) => PEOPLE,
-        Action::Reenroll(..) => RETURNS,
+        Action::Reenroll(..) | Action::RequestRenewal(_) => RETURNS,
         Action::Audit(_) => PIPELINES,
         Action::Configure(_) => SETTINGS,
         Action::EndFormerKeys(..) => KEYS_END,

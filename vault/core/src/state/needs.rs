@@ -60,6 +60,7 @@ impl State {
             Action::Access(step) => self.policy.needs(step, now),
             Action::SetApiRoot(..)
             | Action::Reenroll(..)
+            | Action::RequestRenewal(_)
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
             | Action::Configure(_)

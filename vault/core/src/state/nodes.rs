@@ -484,7 +484,7 @@ impl State {
         }
     }
 
-    fn node_or_refuse(&self, id: NodeId) -> Result<Node, Refusal> {
+    pub(super) fn node_or_refuse(&self, id: NodeId) -> Result<Node, Refusal> {
         let found = self.nodes.get(&id).map(|node| Node::clone(node));
         found.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
     }

@@ -187,6 +187,7 @@ impl State {
             }
             // It comes with a token by which any machine takes the node's place, and what was confirmed of it.
             Action::Reenroll(..) => Some("re-enroll a node"),
+            Action::RequestRenewal(_) => Some("renew a node's certificate"),
             Action::RotateToken(role, _) => {
                 (*role == Role::Manager).then_some("change the managers' join token")
             }

@@ -125,6 +125,17 @@ impl State {
         Outcome::Done
     }
 
+    /// Asks one node for a new key and certificate. The request stays until one is issued.
+    pub(super) fn request_renewal(
+        &mut self,
+        stamp: &Stamp,
+        id: NodeId,
+    ) -> Result<Outcome, Refusal> {
+        self.node_or_refuse(id)?;
+        self.workload_index = stamp.index;
+        Ok(self.ask(stamp, &[id]))
+    }
+
     /// No new version index: an operator's change must not fail because a node follows a rotation.
     fn set_trust(&mut self, id: NodeId, set: impl FnOnce(NodeTrust) -> NodeTrust) {
         if let Some(node) = self.nodes.get(&id) {

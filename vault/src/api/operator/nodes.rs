@@ -113,6 +113,16 @@ impl Nodes for Daemon {
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 
+    async fn renew(
+        &self,
+        request: Request<v1::RenewNodeRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let context = convert::request_context(&request, &[])?;
+        let reference = request.into_inner().reference;
+        let index = self.manager()?.request_renewal(context, &reference).await?.index;
+        Ok(Response::new(v1::ChangeResponse { index }))
+    }
+
     async fn reenroll(
         &self,
         request: Request<v1::ReenrollNodeRequest>,

@@ -253,6 +253,7 @@ fn node_actions() -> Vec<(&'static str, Action)> {
         ("redeem-ticket", Action::RedeemTicket(redeem())),
         ("revoke-token", Action::RevokeToken(token_id())),
         ("end-former-keys", Action::EndFormerKeys(node, KeyPin([5; 32]))),
+        ("request-renewal", Action::RequestRenewal(node)),
         ("let-return", Action::Reenroll(node, 1_900_000_000)),
         ("place-manager", Action::PlaceManager(node, workers::place())),
         ("place-manager-machine", Action::PlaceManager(node, workers::place_of_machine())),

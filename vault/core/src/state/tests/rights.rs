@@ -63,6 +63,7 @@ fn asked_for() -> Vec<(Action, bool)> {
         (Action::RevokeToken(TokenId::from_entropy(entropy(40))), true),
         (Action::Reenroll(node_id(3), 99), true),
         (Action::Reenroll(node_id(4), 99), true),
+        (Action::RequestRenewal(node_id(4)), true),
         (Action::SetAutolock(Some(sealed())), true),
         (Action::RotateUnlockKey(sealed()), true),
         (Action::Configure(SettingsChange::default()), true),

@@ -1,0 +1,63 @@
+//! `coffer node renew`: requests new certificates and waits for them. The request is stored in the
+//! cluster, so it outlives this command.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::client::{CallError, Client};
+use crate::exit::{self, Failure};
+use crate::host::Host;
+use crate::objects::Node;
+use crate::out;
+
+/// A node that is connected renews within a second; one that reconnects needs several.
+const RENEWAL_TIMEOUT: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Why a node has no new certificate.
+#[derive(Debug, thiserror::Error)]
+enum RenewError {
+    #[error("node {0} is down; it will renew its certificate when it returns")]
+    Down(String),
+    #[error(
+        "node {0} did not renew its certificate within {secs} s; the request stays pending. Check the log of its daemon",
+        secs = RENEWAL_TIMEOUT.as_secs()
+    )]
+    Timeout(String),
+}
+
+/// Renews the nodes one at a time, then reports those that did not renew.
+pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let mut errors = Vec::new();
+    for reference in references {
+        let id = client.inspect_node(reference).await?.id;
+        client.renew_node(&id).await?;
+        out::progress(format_args!("Asked node {reference} to renew its certificate."))?;
+        if detach {
+            continue;
+        }
+        let node = wait(&client, &id).await?;
+        if !node.is_renewal_pending {
+            out::progress(format_args!("Node {reference} has a new certificate."))?;
+        } else if node.state == "Down" {
+            errors.push(RenewError::Down(reference.clone()));
+        } else {
+            errors.push(RenewError::Timeout(reference.clone()));
+        }
+    }
+    exit::all(errors)
+}
+
+/// Returns the node's record once it has renewed, is down, or has run out of time.
+async fn wait(client: &Client, id: &str) -> Result<Node, CallError> {
+    let deadline = Instant::now() + RENEWAL_TIMEOUT;
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let node = client.inspect_node(id).await?;
+        if !node.is_renewal_pending || node.state == "Down" || Instant::now() >= deadline {
+            return Ok(node);
+        }
+    }
+}
