@@ -20,6 +20,7 @@ pub(crate) mod logs;
 mod man;
 pub(crate) mod node;
 mod read;
+mod role_progress;
 pub(crate) mod root;
 pub(crate) mod run;
 pub(crate) mod service;

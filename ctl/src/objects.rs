@@ -39,7 +39,6 @@ pub(crate) struct AskedManager {
     pub(crate) name: String,
     pub(crate) addr: String,
     pub(crate) answers: bool,
-    pub(crate) has_leader: bool,
     pub(crate) is_stranger: bool,
 }
 
@@ -292,6 +291,8 @@ pub(crate) struct Node {
     pub(crate) is_confirmed: bool,
     /// Whether it was asked for a new certificate and does not have one yet.
     pub(crate) is_renewal_pending: bool,
+    /// Why a promotion or demotion has not finished. Empty if none is pending.
+    pub(crate) role_obstacle: String,
     pub(crate) machine: Machine,
 }
 

@@ -113,15 +113,6 @@ impl Claim {
     }
 }
 
-/// Where the word of a root is not the last.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Exceptions<'a> {
-    /// Keys of authorities whose word is worth nothing, whoever vouches for them.
-    pub denied: &'a [KeyDigest],
-    /// Keys of nodes that are believed though their certificates have ended.
-    pub late: &'a [KeyDigest],
-}
-
 /// Judges the certificates that a peer showed, its own first, in DER: is one of the roots behind it, at that
 /// moment, directly or by cross certificates among the others? The peer still has to prove the key, and its record
 /// still has to know it.
@@ -130,12 +121,12 @@ pub fn verify_chain(
     roots_pem: &str,
     now_secs: u64,
 ) -> Result<Claim, IdentityError> {
-    verify_chain_with(Exceptions::default(), chain, roots_pem, now_secs)
+    verify_chain_denying(&[], chain, roots_pem, now_secs)
 }
 
-/// The same with exceptions.
-pub fn verify_chain_with(
-    exceptions: Exceptions<'_>,
+/// Like `verify_chain`, but ignores authorities with these keys, whoever vouches for them.
+pub fn verify_chain_denying(
+    denied: &[KeyDigest],
     chain: &[&[u8]],
     roots_pem: &str,
     now_secs: u64,
@@ -153,11 +144,9 @@ pub fn verify_chain_with(
         roots.iter().map(|der| Certificate::read_authority(der)).collect();
     let mut roots = roots.map_err(IdentityError::Root)?;
     let is_denied = |authority: &Certificate<'_>| {
-        !exceptions.denied.is_empty() && exceptions.denied.contains(&authority.key.digest())
+        !denied.is_empty() && denied.contains(&authority.key.digest())
     };
     roots.retain(|root| !is_denied(root));
-    let is_late = !exceptions.late.is_empty() && exceptions.late.contains(&leaf.key.digest());
-    let now_secs = if is_late { now_secs.min(leaf.not_after_secs) } else { now_secs };
 
     // What cannot sign others is no link, whatever it is there for.
     let others = others.iter().filter_map(|der| Certificate::read_authority(der).ok());

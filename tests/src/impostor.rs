@@ -22,7 +22,9 @@ use tonic::{Request, Response, Status};
 use vault::storage::diskkey::{self, DiskKey};
 use vault::storage::identity;
 use vault::storage::node::{self, Membership};
-use vault::tls::{Credentials, Dialer, Lane, Tls, dial_once};
+use vault::storage::peer::{self, PeerKeys};
+use vault::tls::{Credentials, PEER_LINK, Tls, dial_lazily, dial_once};
+use vault_core::access::{Call, Who};
 
 use crate::node::Node;
 use crate::wire::Bytes;
@@ -43,7 +45,8 @@ pub struct Envelope {
 pub struct Impostor {
     own: Membership,
     tls: Arc<Tls>,
-    dialer: Dialer,
+    /// Open connections, by address and by whether they use the peer link.
+    channels: Mutex<BTreeMap<(String, bool), Channel>>,
     shows_key_alone: bool,
     runtime: Runtime,
 }
@@ -120,6 +123,13 @@ pub fn membership(node: &Node) -> Membership {
     Membership::parse(disk_key.expose(), &read(node::NAME)).expect("it is whole")
 }
 
+/// Reads a manager's peer keys. A worker has none.
+pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
+    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).ok();
+    let disk_key = DiskKey::parse(&read(diskkey::NAME)?).expect("the node is not locked");
+    PeerKeys::parse(disk_key.expose(), &membership(node).context(), &read(peer::NAME)?).ok()
+}
+
 impl Impostor {
     /// Takes the identity of a node, as its files hold it now.
     pub fn of(node: &Node) -> Self {
@@ -131,8 +141,17 @@ impl Impostor {
         let tls = Arc::new(Tls::new(credentials).expect("it can be used"));
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        let dialer = Dialer::new(Arc::clone(&tls));
-        Self { own: membership(node), tls, dialer, shows_key_alone: false, runtime }
+        if let Some(keys) = peer_keys(node) {
+            tls.use_peer_key(keys.current.expose()).expect("the peer key is valid");
+        }
+        let channels = Mutex::default();
+        Self { own: membership(node), tls, channels, shows_key_alone: false, runtime }
+    }
+
+    /// Takes a certificate alone, without the node's peer key.
+    pub fn without_peer_key(node: &Node, credentials: &Credentials) -> Self {
+        let tls = Arc::new(Tls::new(credentials).expect("the credentials are valid"));
+        Self { tls, ..Self::with(node, credentials) }
     }
 
     /// The same as a node that was away and whose certificate nobody believes any more.
@@ -177,13 +196,23 @@ impl Impostor {
         }
     }
 
-    async fn channel(&self, to: &Node) -> Result<Channel, Status> {
+    /// Calls between managers use the peer link if there is a peer key. All others use the certificate.
+    async fn channel(&self, to: &Node, path: &str) -> Result<Channel, Status> {
         let addr = to.address().expect("it has one");
         if self.shows_key_alone {
             let dialled = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
             return dialled.map_err(|error| Status::unavailable(error.to_string()));
         }
-        Ok(self.dialer.channel(addr, &membership(to).node.to_string(), Lane::Calls))
+        let is_for_peers = Call::from_path(path)
+            .is_some_and(|call| call.who() == Who::Managers || call == Call::PeersProbe);
+        let peer = self.tls.peer_client().filter(|_| is_for_peers);
+        let mut channels = self.channels.lock().expect("nothing panics there");
+        let channel =
+            channels.entry((addr.to_owned(), peer.is_some())).or_insert_with(|| match peer {
+                Some(client) => dial_lazily(client, addr, PEER_LINK),
+                None => dial_lazily(self.tls.client(), addr, "swarm-manager"),
+            });
+        Ok(channel.clone())
     }
 
     /// Makes a call to a manager.
@@ -202,7 +231,7 @@ impl Impostor {
         let mut request = Request::new(message.encode_to_vec());
         put(&mut request, envelope);
         self.bounded(async {
-            let mut grpc = ready(self.channel(to).await?).await?;
+            let mut grpc = ready(self.channel(to, path).await?).await?;
             Ok(grpc.unary(request, way(path), Bytes).await?.into_inner())
         })
     }
@@ -212,7 +241,7 @@ impl Impostor {
         let mut request = Request::new(tokio_stream::iter(messages));
         put(&mut request, &self.envelope(to));
         self.bounded(async {
-            let mut grpc = ready(self.channel(to).await?).await?;
+            let mut grpc = ready(self.channel(to, path).await?).await?;
             Ok(grpc.client_streaming(request, way(path), Bytes).await?.into_inner())
         })
     }
@@ -222,7 +251,7 @@ impl Impostor {
         let mut request = Request::new(message);
         put(&mut request, &self.envelope(to));
         self.bounded(async {
-            let mut grpc = ready(self.channel(to).await?).await?;
+            let mut grpc = ready(self.channel(to, path).await?).await?;
             let mut answers = grpc.server_streaming(request, way(path), Bytes).await?.into_inner();
             answers.message().await?.ok_or_else(|| Status::internal("it ended without an answer"))
         })
@@ -238,7 +267,7 @@ impl Impostor {
         let mut request = Request::new(tokio_stream::iter(messages));
         put(&mut request, &self.envelope(to));
         self.bounded(async {
-            let mut grpc = ready(self.channel(to).await?).await?;
+            let mut grpc = ready(self.channel(to, path).await?).await?;
             let mut answers = grpc.streaming(request, way(path), Bytes).await?.into_inner();
             let mut all = Vec::new();
             while let Some(answer) = answers.message().await? {

@@ -9,15 +9,15 @@ pub mod data_key_rotation;
 pub(crate) mod feature_level;
 pub(crate) mod join_token_rotation;
 pub(crate) mod manager_address;
+pub(crate) mod peer_key_rotation;
+pub(crate) mod peer_watch;
 pub(crate) mod raft_membership;
-pub(crate) mod reenrollment;
 pub(crate) mod root_rotation;
 pub(crate) mod scheduler;
 pub(crate) mod secret_drivers;
 pub(crate) mod secret_rollout;
 pub(crate) mod stored_certificates;
 
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,21 +69,9 @@ pub(crate) trait Controller: Send + Sync + 'static {
 }
 
 /// Runs a controller until consensus ends.
-pub(crate) async fn run(controller: impl Controller, manager: Arc<Manager>) {
-    run_also(controller, manager, None::<watch::Receiver<()>>).await;
-}
-
-/// The same for one that also looks when something else changes than the state.
-pub(crate) async fn run_also<C: Controller, T: Send + Sync>(
-    mut controller: C,
-    manager: Arc<Manager>,
-    mut also: Option<watch::Receiver<T>>,
-) {
+pub(crate) async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     let (mut views, mut leads) = (manager.consensus().views(), manager.consensus().leads());
     loop {
-        if let Some(also) = &mut also {
-            also.mark_unchanged();
-        }
         let view = views.borrow_and_update().clone();
         let is_leader = *leads.borrow_and_update();
         let stepped = controller.step(&manager, &view, is_leader).await;
@@ -119,7 +107,6 @@ pub(crate) async fn run_also<C: Controller, T: Send + Sync>(
                 if changed.is_err() { return }
             }
             changed = leads.changed() => if changed.is_err() { return },
-            () = changes(&mut also) => {}
             () = sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => {}
         }
     }
@@ -135,15 +122,6 @@ fn pause_of(next: Next) -> Option<Duration> {
 /// Waits until consensus ends.
 async fn end_of(leads: &mut watch::Receiver<bool>) {
     while leads.changed().await.is_ok() {}
-}
-
-async fn changes<T>(also: &mut Option<watch::Receiver<T>>) {
-    if let Some(also) = also
-        && also.changed().await.is_ok()
-    {
-        return;
-    }
-    pending::<()>().await;
 }
 
 #[cfg(test)]

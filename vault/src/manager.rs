@@ -21,9 +21,12 @@ pub(crate) mod manager_poll;
 pub mod meters;
 pub mod node_sessions;
 pub mod own_certificate;
+pub(crate) mod peer_key;
+mod peer_probe;
 mod rate_limit;
 pub(crate) mod reports;
 mod roots;
+pub(crate) mod roster;
 mod secrets;
 mod services;
 pub mod stored_certificates;
@@ -74,6 +77,7 @@ use growth::UnderWay;
 use issuer_keys::IssuerKeys;
 use meters::Meters;
 use node_sessions::Sessions;
+use peer_probe::Probes;
 use rate_limit::RateLimits;
 use reports::Reports;
 
@@ -86,6 +90,7 @@ pub use external::ExternalError;
 pub use files::Files;
 pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
 pub(crate) use logins::{JwtLoginError, SetIssuerError};
+pub use peer_key::PeerKeyError;
 pub use rate_limit::Limited;
 pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
 pub use secrets::{NewSecret, NextVersion, Readers};
@@ -235,8 +240,9 @@ pub struct Manager {
     rate_limits: RateLimits,
     issuer_keys: IssuerKeys,
     reports: Reports,
+    probes: Probes,
     controllers: Controllers,
-    /// Whether nobody leads for so long that others may be missing for their certificates alone.
+    /// Whether this manager has had no leader for half a minute.
     is_lost: AtomicBool,
 }
 
@@ -269,9 +275,11 @@ impl Manager {
 
     /// Starts on the cluster's folder with what was read from its files.
     pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
-        let Files { folder, disk_key, keyring, membership, credentials } = files;
+        let Files { folder, disk_key, keyring, membership, credentials, peer } = files;
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
+        tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
+        dialer.update(|peers| peers.offer(peer.joined));
         let io = |file| move |source| ManagerError::Io { file, source };
         let (log_folder, snapshot_folder) = (
             folder.folder(LOG).map_err(io(LOG))?,
@@ -319,6 +327,7 @@ impl Manager {
             rate_limits: RateLimits::default(),
             issuer_keys: IssuerKeys::default(),
             reports: Reports::default(),
+            probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
             is_lost: AtomicBool::new(false),
         })

@@ -8,6 +8,7 @@ mod locked;
 mod nodes;
 pub mod port;
 mod restore;
+mod roles;
 mod working;
 
 use std::net::SocketAddr;
@@ -41,6 +42,7 @@ use crate::controllers::certificate_renewal::CertificateRenewal;
 use crate::controllers::clock_skew::ClockSkew;
 use crate::controllers::feature_level::FeatureLevel;
 use crate::controllers::join_token_rotation::JoinTokenRotation;
+use crate::controllers::peer_key_rotation::PeerKeyRotation;
 use crate::controllers::raft_membership::RaftMembership;
 use crate::controllers::root_rotation::RootRotation;
 use crate::controllers::scheduler::Scheduler;
@@ -52,7 +54,7 @@ use crate::manager::meters::Meters;
 use crate::manager::{
     self, FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError,
 };
-use crate::manager::{disk_lock, manager_poll, node_sessions};
+use crate::manager::{disk_lock, node_sessions};
 use crate::os::address::AddressError;
 use crate::os::completion::Completions;
 use crate::os::low_priority_runtime::LowPriorityRuntime;
@@ -122,6 +124,8 @@ pub enum CallError {
     Worker,
     #[error(transparent)]
     Manager(#[from] manager::CallError),
+    #[error(transparent)]
+    Role(#[from] RoleError),
     #[error("a value of the cluster does not open: {0}")]
     Value(#[from] ValueError),
 }
@@ -175,6 +179,7 @@ pub use leave::LeaveError;
 pub use locked::UnlockError;
 pub use nodes::NodeChange;
 pub use restore::Restored;
+pub use roles::RoleError;
 
 /// The daemon.
 pub struct Daemon {
@@ -383,6 +388,7 @@ impl Daemon {
     /// From here on this node is a manager: it serves, schedules and runs tasks. Reached at this address, if
     /// one is given.
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
+        manager.probes().configure(addr.clone(), self.config.managers.clone());
         tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
         tokio::spawn(data_key_rotation::keep_keys(Arc::clone(&manager)));
@@ -403,11 +409,9 @@ impl Daemon {
         tokio::spawn(controllers::run(StoredCertificates::default(), Arc::clone(&manager)));
         tokio::spawn(node_sessions::keep_sessions(Arc::clone(&manager)));
         tokio::spawn(node_sessions::keep_assignments(Arc::clone(&manager)));
-        let others = self.config.managers.clone();
-        let trusted = manager_poll::keep_trusted_managers(Arc::clone(&manager), others.clone());
-        tokio::spawn(trusted);
+        tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
         let (place, silent_since) = (self.own_place(addr), self.engine_silent_since.clone());
-        tokio::spawn(manager_address::announce(Arc::clone(&manager), place, others, silent_since));
+        tokio::spawn(manager_address::announce(Arc::clone(&manager), place, silent_since));
         let stop = watch::Sender::new(false);
         self.seat_agent(Seat::Manager(Arc::clone(&manager)));
         let (tls, door) = (Arc::clone(manager.tls()), manager.consensus().door());

@@ -28,8 +28,9 @@ pub(crate) use codec::audit::{report_from as audit_report_from, report_to as aud
 pub use consensus::{Consensus, ProposeError, Start};
 pub use deadline::one_call;
 pub use machine::{RestoreError, View};
-pub use members::{MemberChangeError, MemberStatus, Standing};
+pub use members::{MemberChange, MemberChangeError, MemberStatus, Standing};
 pub use network::Door;
+pub(crate) use network::{carried_from, carried_to};
 pub use reads::Freshness;
 pub use recover::{Remains, Store};
 pub use start_error::StartError;

@@ -11,7 +11,7 @@ pub mod log;
 pub mod managers;
 pub mod node;
 mod pace;
-pub(crate) mod recovery_epoch;
+pub mod peer;
 pub mod rollovers;
 pub mod seal;
 pub mod snapshot;

@@ -4,8 +4,10 @@
 mod authority;
 pub(crate) mod cork;
 mod dial;
+mod dialer;
 pub mod peer;
-pub mod trusted_managers;
+mod peer_link;
+mod revocable;
 mod verifier;
 
 use std::sync::Arc;
@@ -18,17 +20,20 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 use zeroize::Zeroizing;
 
+use peer_link::PeerTls;
 use verifier::{AnyKey, KeyAlone, Known, PeerVerifier};
 
 pub(crate) use authority::{to_authority, to_issuer};
-pub use dial::{Dialer, Lane, dial_once, is_believed};
 pub(crate) use dial::{Shown, dial_shown};
-pub use verifier::Exceptions;
+pub use dial::{dial_lazily, dial_once, is_believed};
+pub use dialer::{Dialer, Lane};
+pub use peer_link::PEER_LINK;
+pub(crate) use peer_link::proven_key;
 pub(crate) use verifier::UNKNOWN_KEY;
 
 /// gRPC speaks HTTP/2.
@@ -61,7 +66,10 @@ pub enum TlsError {
 /// TLS as this node speaks it now.
 pub struct Tls {
     current: RwLock<Current>,
-    exceptions: Arc<RwLock<Exceptions>>,
+    /// The keys of roots that were given up.
+    denied: Arc<RwLock<Vec<KeyDigest>>>,
+    /// Only a manager has these.
+    peer: RwLock<Option<PeerTls>>,
 }
 
 #[derive(Clone)]
@@ -79,18 +87,30 @@ struct Current {
 impl Tls {
     /// Takes a node's credentials up.
     pub fn new(credentials: &Credentials) -> Result<Self, TlsError> {
-        let exceptions = Arc::default();
-        Ok(Self { current: RwLock::new(Current::new(credentials, &exceptions)?), exceptions })
+        let denied = Arc::default();
+        let current = RwLock::new(Current::new(credentials, &denied)?);
+        Ok(Self { current, denied, peer: RwLock::default() })
     }
 
-    /// Whose certificates count for less or for more than they say, from now on.
-    pub fn except(&self, exceptions: Exceptions) {
-        *self.exceptions.write() = exceptions;
+    /// Rejects certificates under these root keys from now on.
+    pub fn deny_roots(&self, keys: Vec<KeyDigest>) {
+        *self.denied.write() = keys;
+    }
+
+    /// Proves this key, in PKCS #8 DER, on every new connection of the peer link.
+    pub fn use_peer_key(&self, key: &[u8]) -> Result<(), TlsError> {
+        *self.peer.write() = Some(PeerTls::new(key)?);
+        Ok(())
+    }
+
+    /// Returns the settings for an outgoing connection of the peer link.
+    pub fn peer_client(&self) -> Option<Arc<ClientConfig>> {
+        self.peer.read().as_ref().map(|peer| Arc::clone(&peer.client))
     }
 
     /// New credentials, for every connection from now on.
     pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
-        let next = Current::new(credentials, &self.exceptions)?;
+        let next = Current::new(credentials, &self.denied)?;
         *self.current.write() = next;
         Ok(())
     }
@@ -100,13 +120,13 @@ impl Tls {
         self.current().server
     }
 
-    /// The same, by what it says that it will speak.
-    pub fn server_for<'a>(
-        &self,
-        protocols: Option<impl Iterator<Item = &'a [u8]>>,
-    ) -> Arc<ServerConfig> {
-        let returns = protocols.is_some_and(|mut all| all.any(|one| one == ALPN_RETURN));
-        if returns { self.current().returning_server } else { self.server() }
+    /// Returns the settings for the name and protocol that a client asks for, if there are any.
+    pub fn server_for(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+        if hello.server_name() == Some(PEER_LINK) {
+            return self.peer.read().as_ref().map(|peer| Arc::clone(&peer.server));
+        }
+        let returns = hello.alpn().is_some_and(|mut all| all.any(|one| one == ALPN_RETURN));
+        Some(if returns { self.current().returning_server } else { self.server() })
     }
 
     /// For the next connection that goes out.
@@ -117,7 +137,7 @@ impl Tls {
     /// The same, believing nobody but who proves one of these keys.
     pub fn client_of(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
         let current = self.current();
-        let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.exceptions))?;
+        let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.denied))?;
         let mut client = ClientConfig::clone(&current.client);
         client.dangerous().set_certificate_verifier(Arc::new(Known { verifier, keys }));
         Ok(Arc::new(client))
@@ -153,10 +173,10 @@ impl Tls {
 impl Current {
     fn new(
         credentials: &Credentials,
-        exceptions: &Arc<RwLock<Exceptions>>,
+        denied: &Arc<RwLock<Vec<KeyDigest>>>,
     ) -> Result<Self, TlsError> {
         let chain = certificates(&credentials.chain)?;
-        let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(exceptions))?;
+        let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(denied))?;
         let of_nodes: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
         let of_managers: Arc<dyn ServerCertVerifier> = verifier;
         let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));

@@ -60,6 +60,7 @@ pub(super) fn node(wire: v1::Node, self_id: &str) -> Result<Node, CallError> {
         certificate_end: wire.certificate_end,
         is_confirmed: !wire.unconfirmed,
         is_renewal_pending: wire.renewal_pending,
+        role_obstacle: wire.role_obstacle,
         machine: Machine {
             os: wire.os,
             architecture: wire.architecture,

@@ -1,5 +1,7 @@
 //! Calls about nodes, and about how the cluster stands.
 
+use std::sync::atomic::Ordering;
+
 use proto::v1;
 use proto::v1::nodes_client::NodesClient;
 
@@ -64,7 +66,6 @@ impl Client {
             name: if one.hostname.is_empty() { one.node_id } else { one.hostname },
             addr: one.addr,
             answers: one.answers,
-            has_leader: one.has_leader,
             is_stranger: one.is_stranger,
         });
         Ok(Remains {
@@ -81,10 +82,11 @@ impl Client {
         super::initialized(self.ask_within(JOIN_DEADLINE, swarm.init(request)).await?, false)
     }
 
-    pub(crate) async fn leave(&self, force: bool) -> Result<(), CallError> {
+    /// Leaves the cluster, and returns whether the other managers still count this one.
+    pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
         let mut swarm = self.swarm();
-        self.ask_within(JOIN_DEADLINE, swarm.leave(v1::LeaveRequest { force })).await?;
-        Ok(())
+        let left = self.ask_within(JOIN_DEADLINE, swarm.leave(v1::LeaveRequest { force })).await?;
+        Ok(left.is_still_listed)
     }
 
     pub(crate) async fn rotate_token(&self, of_role: &str) -> Result<JoinTokens, CallError> {
@@ -125,7 +127,11 @@ impl Client {
             label_rm: change.label_rm,
             expected: None,
         };
-        self.ask(self.nodes_client().update(request)).await?;
+        if request.role.is_some() {
+            // The command shows its own progress.
+            self.has_told.store(true, Ordering::Relaxed);
+        }
+        self.ask_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
         Ok(())
     }
 

@@ -32,7 +32,7 @@ impl Client {
     }
 
     /// Begins a rotation; gives its number.
-    pub(crate) async fn rotate_root(&self, wanted: RootWanted) -> Result<u64, CallError> {
+    pub(crate) async fn rotate_root(&self, wanted: RootWanted) -> Result<Vec<String>, CallError> {
         let request = Wiped(v1::RotateRootRequest {
             certificate: wanted.certificate,
             key: wanted.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
@@ -48,7 +48,7 @@ impl Client {
             let codec = WipingCodec::<_, v1::RotateRootResponse>::new();
             caller.unary(Request::new(request), path, codec).await
         };
-        Ok(self.ask(call).await?.rotation)
+        Ok(self.ask_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
     }
 
     /// Takes the rotation back that goes on.

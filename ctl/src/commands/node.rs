@@ -13,6 +13,7 @@ use crate::args::UpdateNodeArgs;
 use crate::client::Client;
 use crate::clock;
 use crate::commands::each;
+use crate::commands::role_progress;
 use crate::exit;
 use crate::exit::Failure;
 use crate::filter::parse_filters;
@@ -120,7 +121,7 @@ fn message(node: &Node) -> Option<String> {
 }
 
 fn document(node: &Node) -> Value {
-    let manager = (node.role == "manager").then(|| {
+    let manager = (!node.manager_status.is_empty()).then(|| {
         json!({
             "Leader": node.manager_status == "Leader",
             "Reachability": match node.manager_status {
@@ -191,12 +192,12 @@ async fn change_role(host: &Host, references: &[String], role: &str) -> Result<(
     let client = Client::connect(host).await?;
     for reference in references {
         let node = client.inspect_node(reference).await?;
-        if node.role == role {
+        if node.role == role && node.role_obstacle.is_empty() {
             out::progress(format_args!("Node {reference} is already a {role}."))?;
             continue;
         }
         let change = NodeChange { role: Some(role.to_owned()), ..NodeChange::default() };
-        client.update_node(&node.id, change).await?;
+        role_progress::show(host, &node.id, client.update_node(&node.id, change)).await?;
         if role == "manager" {
             out::progress(format_args!("Node {reference} promoted to a manager in the swarm."))?;
         } else {
@@ -228,7 +229,8 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
     }
     let UpdateNodeArgs { role, availability, label_rm, reference, .. } = args;
     let change = NodeChange { role, availability, label_add, label_rm };
-    Client::connect(host).await?.update_node(&reference, change).await?;
+    let client = Client::connect(host).await?;
+    role_progress::show(host, &reference, client.update_node(&reference, change)).await?;
     Ok(out::line(reference)?)
 }
 
@@ -279,6 +281,7 @@ mod tests {
     #[test]
     fn the_own_node_is_marked_and_an_engine_that_does_not_answer_is_shown() {
         let node = |id: &str, manager_status, is_self| Node {
+            role_obstacle: String::new(),
             id: id.to_owned(),
             hostname: format!("host-{id}"),
             state: "Ready",

@@ -97,7 +97,11 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         external,
     };
     let client = Client::connect(host).await?;
-    client.rotate_root(wanted).await?;
+    for name in client.rotate_root(wanted).await? {
+        out::error_line(format_args!(
+            "Manager {name} did not answer and was demoted, so that the other managers can replace their peer keys."
+        ));
+    }
     follow(&client, args.detach, args.quiet).await
 }
 

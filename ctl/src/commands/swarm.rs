@@ -12,6 +12,7 @@ use crate::client::StatusResponse;
 use crate::clock;
 use crate::commands::lock;
 use crate::commands::lock::unlock_text;
+use crate::commands::role_progress;
 use crate::commands::root;
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
@@ -48,6 +49,11 @@ pub(crate) enum SwarmError {
     NoChange,
     #[error("invalid availability {0}: active, pause and drain are known")]
     Availability(String),
+    #[error(
+        "Timeout was reached before node joined. The attempt to join the swarm will continue in the \
+         background. Use the \"coffer status\" command to see the current swarm status of your node."
+    )]
+    StillJoining,
     #[error("{0}")]
     Withheld(String),
 }
@@ -121,10 +127,7 @@ fn asked_text(one: &AskedManager) -> String {
     let answer = match one {
         AskedManager { answers: false, .. } => "does not answer",
         AskedManager { is_stranger: true, .. } => {
-            "answers, and does not know this manager any more: it may have gone on without it"
-        }
-        AskedManager { has_leader: true, .. } => {
-            "answers, and has a leader: this cluster is not lost"
+            "a manager answers there with an unknown key, and has no leader either"
         }
         AskedManager { .. } => "answers, and has no leader either",
     };
@@ -158,12 +161,10 @@ pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
-    let joined = client.join(args.remote, token, args.advertise_addr, &args.availability).await?;
+    let joining = client.join(args.remote, token, args.advertise_addr, &args.availability);
+    let joined = role_progress::show(host, "self", joining).await?;
     if !joined.is_done {
-        return Ok(out::line(
-            "Timeout was reached before node joined. The attempt to join the swarm will continue in the \
-             background. Use the \"coffer status\" command to see the current swarm status of your node.",
-        )?);
+        return Err(SwarmError::StillJoining.into());
     }
     Ok(out::line(format_args!("This node joined a swarm as a {}.", joined.role))?)
 }
@@ -179,7 +180,12 @@ fn typed_token() -> Result<String, Failure> {
 
 /// This node forgets the cluster.
 pub(crate) async fn leave(host: &Host, force: bool) -> Result<(), Failure> {
-    Client::connect(host).await?.leave(force).await?;
+    if Client::connect(host).await?.leave(force).await? {
+        out::error_line(
+            "The other managers were not notified and still count this one. On one of them, run \
+             'coffer node demote' and then 'coffer node rm' for it.",
+        );
+    }
     Ok(out::line("Node left the swarm.")?)
 }
 

@@ -244,7 +244,7 @@ impl Swarm for Answers {
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Answer<v1::LeaveResponse> {
         if request.into_inner().force {
-            return answer(v1::LeaveResponse {});
+            return answer(v1::LeaveResponse::default());
         }
         Err(Status::failed_precondition("Use `--force` to ignore this message."))
     }

@@ -47,6 +47,9 @@ pub struct Member {
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub addr: ::prost::alloc::string::String,
+    /// Digests of its peer keys: two while one replaces the other.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
@@ -62,7 +65,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -169,6 +172,8 @@ pub mod command {
         /// The ID of a node that is to renew its certificate.
         #[prost(string, tag = "150")]
         RequestRenewal(::prost::alloc::string::String),
+        #[prost(message, tag = "130")]
+        ChangeSeat(super::ChangeSeat),
     }
 }
 /// Who asked: absent for the daemon's own commands.
@@ -1316,6 +1321,62 @@ pub struct Node {
     /// Absent while it says what it said when it was believed without a question. Empty if nobody confirmed anything.
     #[prost(message, optional, tag = "45")]
     pub confirmed: ::core::option::Option<Confirmed>,
+    /// Absent for a worker, and for a manager that was not admitted yet.
+    #[prost(message, optional, tag = "130")]
+    pub seat: ::core::option::Option<Seat>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Seat {
+    /// Digests of peer keys. Empty if there is none.
+    #[prost(bytes = "vec", tag = "1")]
+    pub peer_key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub next_key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bool, tag = "3")]
+    pub is_next_key_known: bool,
+    #[prost(bool, tag = "4")]
+    pub is_key_due: bool,
+    /// 0 none, 1 requested, 2 started.
+    #[prost(uint32, tag = "5")]
+    pub demotion: u32,
+    #[prost(uint64, optional, tag = "6")]
+    pub unseen_removal: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeSeat {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub raft_id: u64,
+    #[prost(oneof = "change_seat::Change", tags = "3, 4, 5, 6, 7, 8, 9")]
+    pub change: ::core::option::Option<change_seat::Change>,
+}
+/// Nested message and enum types in `ChangeSeat`.
+pub mod change_seat {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "3")]
+        Admit(super::PeerKeyPair),
+        #[prost(message, tag = "4")]
+        AddKey(super::PeerKeyPair),
+        #[prost(bytes, tag = "5")]
+        ConfirmKey(::prost::alloc::vec::Vec<u8>),
+        #[prost(bytes, tag = "6")]
+        UseKey(::prost::alloc::vec::Vec<u8>),
+        #[prost(message, tag = "7")]
+        StartDemotion(super::Blank),
+        #[prost(message, tag = "8")]
+        FinishDemotion(super::Blank),
+        #[prost(uint64, tag = "9")]
+        SeeRemoval(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerKeyPair {
+    #[prost(bytes = "vec", tag = "1")]
+    pub old: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub new: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Machine {
@@ -1713,7 +1774,7 @@ pub struct RotatedOne {
 pub struct Refusal {
     #[prost(
         oneof = "refusal::Refusal",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 40, 28, 29, 70, 71, 72, 85, 86, 90"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 40, 28, 29, 70, 71, 72, 85, 86, 90, 130"
     )]
     pub refusal: ::core::option::Option<refusal::Refusal>,
 }
@@ -1795,6 +1856,8 @@ pub mod refusal {
         RootOnly(::prost::alloc::string::String),
         #[prost(message, tag = "90")]
         Access(super::AccessRefusal),
+        #[prost(string, tag = "130")]
+        DemotionUnderWay(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

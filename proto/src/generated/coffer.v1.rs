@@ -4256,10 +4256,7 @@ pub struct ManagerAsked {
     pub addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub answers: bool,
-    /// Whether it follows a leader, or leads.
-    #[prost(bool, tag = "5")]
-    pub has_leader: bool,
-    /// It answers, and one of the two does not believe the other.
+    /// A manager of this cluster answers at its address, but with a key that is not known here.
     #[prost(bool, tag = "6")]
     pub is_stranger: bool,
 }
@@ -4321,7 +4318,11 @@ pub struct LeaveRequest {
     pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LeaveResponse {}
+pub struct LeaveResponse {
+    /// Set if this manager left without reaching the others, so that they still count it.
+    #[prost(bool, tag = "1")]
+    pub is_still_listed: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateTokenRequest {
     #[prost(enumeration = "NodeRole", tag = "1")]
@@ -4761,6 +4762,9 @@ pub struct Node {
     /// The node was asked to renew its certificate, and no new one has been issued since.
     #[prost(bool, tag = "150")]
     pub renewal_pending: bool,
+    /// Why a promotion or demotion has not finished. Empty if none is pending. Set by Inspect only.
+    #[prost(string, tag = "130")]
+    pub role_obstacle: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {}
@@ -4795,13 +4799,16 @@ pub struct RotateRootRequest {
     #[prost(string, repeated, tag = "6")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateRootResponse {
     /// Which rotation it is.
     #[prost(uint64, tag = "1")]
     pub rotation: u64,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// The managers that were demoted first, because the root is compromised and they did not answer.
+    #[prost(string, repeated, tag = "3")]
+    pub demoted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignByRequest {
@@ -12872,6 +12879,10 @@ pub struct RaftAppendRequest {
     pub entries: ::prost::alloc::vec::Vec<RaftEntry>,
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<super::stored::v1::LogId>,
+    /// The leader's keyring, with the first entries of a stream and whenever it has changed. The
+    /// follower flushes it before it accepts the entries.
+    #[prost(message, repeated, tag = "5")]
+    pub keys: ::prost::alloc::vec::Vec<DataKey>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {
@@ -12928,6 +12939,9 @@ pub struct RaftSnapshotHead {
     pub membership_at: ::core::option::Option<super::stored::v1::LogId>,
     #[prost(message, optional, tag = "4")]
     pub membership: ::core::option::Option<super::stored::v1::Membership>,
+    /// The leader's keyring.
+    #[prost(message, repeated, tag = "5")]
+    pub keys: ::prost::alloc::vec::Vec<DataKey>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftSnapshotResponse {
@@ -12980,8 +12994,11 @@ pub struct AdmitRequest {
     /// The feature level that it knows.
     #[prost(uint32, tag = "4")]
     pub level: u32,
+    /// The digest of its peer key.
+    #[prost(bytes = "vec", tag = "5")]
+    pub peer_key: ::prost::alloc::vec::Vec<u8>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdmitResponse {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -12989,17 +13006,22 @@ pub struct AdmitResponse {
     pub raft_id: u64,
     #[prost(uint32, tag = "3")]
     pub recovery_epoch: u32,
+    #[prost(message, optional, tag = "4")]
+    pub membership: ::core::option::Option<MemberList>,
+    #[prost(message, repeated, tag = "5")]
+    pub keys: ::prost::alloc::vec::Vec<DataKey>,
+    /// Empty while autolock is off.
+    #[prost(bytes = "vec", tag = "6")]
+    pub unlock_key: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint32, tag = "7")]
+    pub lock_version: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListManagersRequest {
-    /// How the caller's keys followed each other, the oldest first: an old key's point, the new one's digest, the
-    /// signature of the old one.
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListManagersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListManagersResponse {
-    /// The same of who answers.
+    /// How the node keys of this manager followed each other, oldest first. Each has an old key's point,
+    /// the new key's digest, and the old key's signature.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(message, repeated, tag = "2")]
@@ -13032,13 +13054,56 @@ pub struct DataKey {
     #[prost(bytes = "vec", tag = "2")]
     pub key: ::prost::alloc::vec::Vec<u8>,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct KeepKeysRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub keys: ::prost::alloc::vec::Vec<DataKey>,
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewManagerRequest {
+    /// A certificate request in PEM.
+    #[prost(bytes = "vec", tag = "1")]
+    pub request: ::prost::alloc::vec::Vec<u8>,
+    /// The digest of the node key that is in use.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key_in_use: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeepKeysResponse {}
+pub struct RenewManagerResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbeRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// Where the caller can be reached: "IP:PORT". May be empty.
+    #[prost(string, tag = "2")]
+    pub addr: ::prost::alloc::string::String,
+    /// The node IDs and Raft IDs of the members that the caller knows, including itself.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<ListedManager>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbeResponse {
+    #[prost(string, tag = "1")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub addr: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub recovery_epoch: u32,
+    #[prost(bool, tag = "4")]
+    pub has_leader: bool,
+    /// The Raft IDs in the request whose removal this manager has applied.
+    #[prost(uint64, repeated, tag = "5")]
+    pub removed: ::prost::alloc::vec::Vec<u64>,
+    /// Each earlier peer key's signature on its successor, oldest first.
+    #[prost(bytes = "vec", repeated, tag = "6")]
+    pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// With the addresses at which this manager dials them. Absent for unknown callers.
+    #[prost(message, optional, tag = "7")]
+    pub membership: ::core::option::Option<MemberList>,
+}
+/// The members of a committed Raft membership, with their peer keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberList {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<ListedManager>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -13913,7 +13978,8 @@ pub mod managers_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A node that became a manager asks to take part. The leader dials it back, then counts it in.
+        /// A node whose record says manager registers its peer key, and gets the keys that it needs. The
+        /// leader then dials it and adds it to Raft.
         pub async fn admit(
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitRequest>,
@@ -13957,12 +14023,12 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "Keyring"));
             self.inner.unary(req, path, codec).await
         }
-        /// New data keys, to be kept on disk before anything is sealed under them.
-        pub async fn keep_keys(
+        /// Issues a certificate for the calling manager, if the external CA rejects that manager itself.
+        pub async fn renew(
             &mut self,
-            request: impl tonic::IntoRequest<super::KeepKeysRequest>,
+            request: impl tonic::IntoRequest<super::RenewManagerRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::KeepKeysResponse>,
+            tonic::Response<super::RenewManagerResponse>,
             tonic::Status,
         > {
             self.inner
@@ -13974,15 +14040,12 @@ pub mod managers_client {
                     )
                 })?;
             let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/coffer.v1.Managers/KeepKeys",
-            );
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Managers/Renew");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("coffer.v1.Managers", "KeepKeys"));
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Renew"));
             self.inner.unary(req, path, codec).await
         }
-        /// Who answers: the other side of a check whether an address leads to a node.
+        /// Shows that this manager is running, and returns its clock.
         pub async fn hello(
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
@@ -14153,7 +14216,8 @@ pub mod managers_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ManagersServer.
     #[async_trait]
     pub trait Managers: std::marker::Send + std::marker::Sync + 'static {
-        /// A node that became a manager asks to take part. The leader dials it back, then counts it in.
+        /// A node whose record says manager registers its peer key, and gets the keys that it needs. The
+        /// leader then dials it and adds it to Raft.
         async fn admit(
             &self,
             request: tonic::Request<super::AdmitRequest>,
@@ -14163,15 +14227,15 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::KeyringRequest>,
         ) -> std::result::Result<tonic::Response<super::KeyringResponse>, tonic::Status>;
-        /// New data keys, to be kept on disk before anything is sealed under them.
-        async fn keep_keys(
+        /// Issues a certificate for the calling manager, if the external CA rejects that manager itself.
+        async fn renew(
             &self,
-            request: tonic::Request<super::KeepKeysRequest>,
+            request: tonic::Request<super::RenewManagerRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::KeepKeysResponse>,
+            tonic::Response<super::RenewManagerResponse>,
             tonic::Status,
         >;
-        /// Who answers: the other side of a check whether an address leads to a node.
+        /// Shows that this manager is running, and returns its clock.
         async fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
@@ -14385,23 +14449,25 @@ pub mod managers_server {
                     };
                     Box::pin(fut)
                 }
-                "/coffer.v1.Managers/KeepKeys" => {
+                "/coffer.v1.Managers/Renew" => {
                     #[allow(non_camel_case_types)]
-                    struct KeepKeysSvc<T: Managers>(pub Arc<T>);
-                    impl<T: Managers> tonic::server::UnaryService<super::KeepKeysRequest>
-                    for KeepKeysSvc<T> {
-                        type Response = super::KeepKeysResponse;
+                    struct RenewSvc<T: Managers>(pub Arc<T>);
+                    impl<
+                        T: Managers,
+                    > tonic::server::UnaryService<super::RenewManagerRequest>
+                    for RenewSvc<T> {
+                        type Response = super::RenewManagerResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::KeepKeysRequest>,
+                            request: tonic::Request<super::RenewManagerRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Managers>::keep_keys(&inner, request).await
+                                <T as Managers>::renew(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -14412,7 +14478,7 @@ pub mod managers_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = KeepKeysSvc(inner);
+                        let method = RenewSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -14777,6 +14843,287 @@ pub mod managers_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "coffer.v1.Managers";
     impl<T> tonic::server::NamedService for ManagersServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod peers_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Answers every caller on the peer link, including managers that were removed.
+    #[derive(Debug, Clone)]
+    pub struct PeersClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> PeersClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PeersClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PeersClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Announces the caller's address, and asks which managers were removed.
+        pub async fn probe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Peers/Probe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Peers", "Probe"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod peers_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PeersServer.
+    #[async_trait]
+    pub trait Peers: std::marker::Send + std::marker::Sync + 'static {
+        /// Announces the caller's address, and asks which managers were removed.
+        async fn probe(
+            &self,
+            request: tonic::Request<super::ProbeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
+    }
+    /// Answers every caller on the peer link, including managers that were removed.
+    #[derive(Debug)]
+    pub struct PeersServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PeersServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeersServer<T>
+    where
+        T: Peers,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/coffer.v1.Peers/Probe" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProbeSvc<T: Peers>(pub Arc<T>);
+                    impl<T: Peers> tonic::server::UnaryService<super::ProbeRequest>
+                    for ProbeSvc<T> {
+                        type Response = super::ProbeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProbeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peers>::probe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProbeSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PeersServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "coffer.v1.Peers";
+    impl<T> tonic::server::NamedService for PeersServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

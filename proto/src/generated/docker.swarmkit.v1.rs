@@ -171,15 +171,6 @@ pub struct GetRootCaCertificateResponse {
     #[prost(uint64, tag = "1000")]
     pub coffer_now_secs: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetUnlockKeyRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetUnlockKeyResponse {
-    #[prost(bytes = "vec", tag = "1")]
-    pub unlock_key: ::prost::alloc::vec::Vec<u8>,
-    #[prost(message, optional, tag = "2")]
-    pub version: ::core::option::Option<Version>,
-}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueNodeCertificateRequest {
     #[prost(enumeration = "NodeRole", tag = "1")]
@@ -358,30 +349,6 @@ pub mod ca_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        pub async fn get_unlock_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetUnlockKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetUnlockKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::MessageCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/docker.swarmkit.v1.CA/GetUnlockKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("docker.swarmkit.v1.CA", "GetUnlockKey"));
-            self.inner.unary(req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -402,13 +369,6 @@ pub mod ca_server {
             request: tonic::Request<super::GetRootCaCertificateRequest>,
         ) -> std::result::Result<
             tonic::Response<super::GetRootCaCertificateResponse>,
-            tonic::Status,
-        >;
-        async fn get_unlock_key(
-            &self,
-            request: tonic::Request<super::GetUnlockKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetUnlockKeyResponse>,
             tonic::Status,
         >;
     }
@@ -518,49 +478,6 @@ pub mod ca_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetRootCACertificateSvc(inner);
-                        let codec = crate::codec::MessageCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/docker.swarmkit.v1.CA/GetUnlockKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetUnlockKeySvc<T: Ca>(pub Arc<T>);
-                    impl<T: Ca> tonic::server::UnaryService<super::GetUnlockKeyRequest>
-                    for GetUnlockKeySvc<T> {
-                        type Response = super::GetUnlockKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetUnlockKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Ca>::get_unlock_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetUnlockKeySvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

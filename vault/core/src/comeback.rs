@@ -3,12 +3,7 @@
 
 use crate::id::NodeId;
 use crate::limits::RETURN_SECS;
-use crate::node::{KeyPin, Node, Role};
-use crate::state::State;
-
-/// How long after the cluster came back a manager may show the certificate before its newest: it renews within seconds,
-/// and asks again if the answer was lost. Whoever has an old copy of its disk could show that one, too.
-const OLD_SHOWN_SECS: u64 = 3_600;
+use crate::node::{Node, Role};
 
 /// It was away for too long. An operator can let it in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,28 +31,11 @@ pub fn may_return(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), TooL
     if may { Ok(()) } else { Err(TooLate { node: node.id, late_secs }) }
 }
 
-impl State {
-    /// The keys of managers that are believed though their certificates have ended: they may come back, or nobody leads
-    /// and all of them are needed, since the whole cluster was off.
-    pub fn late_keys(&self, is_needed: bool, now_secs: u64) -> Vec<KeyPin> {
-        let woke_secs = self.cluster().map_or(0, |cluster| cluster.roots.woke_secs);
-        let woke_lately = woke_secs > 0 && now_secs <= woke_secs.saturating_add(OLD_SHOWN_SECS);
-        let late = self.managers().filter(|node| {
-            let has_ended = node.certificate_end_secs < now_secs;
-            // A new certificate may stand in the record that never reached its node: that one shows the old one still.
-            let may_come =
-                if has_ended { may_return(node, woke_secs, now_secs).is_ok() } else { woke_lately };
-            is_needed || may_come
-        });
-        late.flat_map(|node| node.pins.iter().copied()).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::Action;
-    use crate::state::tests::{at, create_cluster};
+    use crate::state::tests::create_cluster;
 
     const DAY: u64 = 86_400;
 
@@ -91,26 +69,6 @@ mod tests {
             let late_secs = now.saturating_sub(end);
             let expected = if may { Ok(()) } else { Err(TooLate { node: node.id, late_secs }) };
             assert_eq!(said, expected, "{role:?} {woke} {allowed} {now}");
-        }
-    }
-
-    #[test]
-    fn managers_are_believed_late_if_they_may_come_back_or_all_are_needed() {
-        let Action::CreateCluster(mut first) = create_cluster() else { unreachable!() };
-        first.node.certificate_end_secs = 100;
-        first.node.trust.returns_until_secs = 200;
-        let (own, nobody) = (first.node.pins.clone(), Vec::new());
-        let mut state = State::default();
-        state.run(1, at(1, Action::CreateCluster(first)));
-        for (is_needed, now_secs, expected) in [
-            (false, 100, &nobody),
-            (true, 100, &own),
-            (false, 101, &own),
-            (false, 200, &own),
-            (false, 201, &nobody),
-            (true, 201, &own),
-        ] {
-            assert_eq!(&state.late_keys(is_needed, now_secs), expected, "{is_needed} {now_secs}");
         }
     }
 }

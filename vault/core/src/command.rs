@@ -23,6 +23,7 @@ pub use crate::object_kind::ObjectKind;
 use crate::root::{self, RootRefusal};
 pub use crate::seal::SealedAt;
 use crate::seal::{Epoch, KeyDigest, Sealed};
+use crate::seat::SeatChange;
 use crate::service::ServiceSpec;
 use crate::settings::SettingsChange;
 use crate::table::LookupError;
@@ -129,6 +130,8 @@ pub enum Action {
     Reenroll(NodeId, u64),
     /// Asks a node to rotate its key and certificate, now or when it returns.
     RequestRenewal(NodeId),
+    /// Changes the seat of the manager with this Raft ID.
+    ChangeSeat(NodeId, u64, SeatChange),
     UpdateNode(NodeUpdate),
     /// An operator knows that the node is what it says.
     ConfirmNode(NodeId, Confirmed),
@@ -191,6 +194,7 @@ impl Action {
             | Self::EndFormerKeys(id, _)
             | Self::Reenroll(id, _)
             | Self::RequestRenewal(id)
+            | Self::ChangeSeat(id, ..)
             | Self::PlaceManager(id, _)
             | Self::DescribeNode(id, _)
             | Self::ConfirmNode(id, _)
@@ -500,6 +504,10 @@ pub enum Refusal {
     LastManager,
     #[error("can't remove member from the raft: this would result in a loss of quorum")]
     QuorumLoss,
+    #[error(
+        "node {id} is still being demoted: promote it once that has finished (see: coffer status)"
+    )]
+    DemotionUnderWay { id: NodeId },
     #[error("key {key} doesn't exist in node's labels")]
     NoLabel { key: String },
     #[error(

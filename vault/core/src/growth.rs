@@ -102,6 +102,7 @@ impl State {
             | Action::EndFormerKeys(..)
             | Action::Reenroll(..)
             | Action::RequestRenewal(_)
+            | Action::ChangeSeat(..)
             | Action::PlaceManager(..)
             | Action::DescribeNode(..)
             | Action::ConfirmNode(..)

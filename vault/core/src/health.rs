@@ -13,6 +13,8 @@ use crate::limits::{
     CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS, ROOT_WARN_SECS,
     STORED_CERTIFICATE_WARN_SECS,
 };
+use crate::peer_set::Exclusion;
+use crate::roster::{Obstacle, Roster};
 use crate::schedule::ServiceTroubles;
 use crate::time::{Civil, Timestamp};
 
@@ -62,8 +64,10 @@ pub struct Facts {
     pub has_failed_read: bool,
     /// Without a leader: managers that do not answer either.
     pub missing: Vec<String>,
-    /// Where a manager answers that belongs to a new cluster, made of this one without the manager that is asked.
-    pub left_behind_by: Option<String>,
+    /// Another manager's report that the cluster continues without this one.
+    pub exclusion: Option<Exclusion>,
+    /// The leader's view of the managers. Empty if no leader has reported it.
+    pub roster: Roster,
     pub last_index: u64,
     pub managers: Vec<ManagerFacts>,
     pub root_end_secs: u64,
@@ -136,6 +140,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     consensus(facts, &mut all);
     managers(facts, &mut all);
+    membership(&facts.roster, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
@@ -167,13 +172,13 @@ fn warning(is_urgent: bool, text: impl Into<String>, cure: impl Into<String>) ->
 }
 
 fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
-    match &facts.left_behind_by {
-        Some(addr) if facts.has_leader => all.push(warning(
+    match &facts.exclusion {
+        Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
             true,
             format!("there are two clusters with this ID: a manager at {addr} went on without this one"),
             "keep one of them; on each manager of the other: coffer swarm leave --force, then join again",
         )),
-        Some(addr) => all.push(warning(
+        Some(Exclusion::Superseded(addr)) => all.push(warning(
             true,
             format!("the other managers went on without this one: {addr} belongs to a new cluster that was made since"),
             "here: coffer swarm leave --force, then join again with the command that coffer swarm join-token manager shows there",
@@ -183,7 +188,12 @@ fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
             "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
             "use another manager or --stale; if this lasts, check this manager's disk and network",
         )),
-        None if facts.has_leader => {}
+        Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
+        Some(Exclusion::Removed(addr)) => all.push(warning(
+            true,
+            format!("this manager was removed from the cluster, according to the manager at {addr}"),
+            "confirm that with coffer node ls on a working manager; then here: coffer swarm leave --force, and join again",
+        )),
         None => all.push(warning(
             true,
             format!(
@@ -239,6 +249,37 @@ fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             "values are being re-encrypted under a new data key",
             "you need do nothing",
         ));
+    }
+}
+
+fn membership(roster: &Roster, all: &mut Vec<Warning>) {
+    for record in &roster.records {
+        let (name, id) = (&record.name, record.id);
+        if let Some(obstacle) = roster.role_obstacle(record) {
+            let (change, undo) = match record.seat.demotion {
+                Some(_) => ("demotion", "promote"),
+                None => ("promotion", "demote"),
+            };
+            all.push(warning(
+                false,
+                format!("the {change} of {name} has not finished: {obstacle}"),
+                format!("it continues by itself; to cancel it: coffer node {undo} {id}"),
+            ));
+        }
+        if let Some(obstacle @ Obstacle::Voters(_)) = roster.key_obstacle(record) {
+            all.push(warning(
+                false,
+                format!("manager {name} still uses its old peer key: {obstacle}"),
+                "until then, an old copy of its disk is accepted as that manager",
+            ));
+        }
+        if roster.has_missed_removal(record) {
+            all.push(warning(
+                false,
+                format!("manager {name} has not seen the removal of another manager yet"),
+                format!("start {name} while the other managers are running, or demote it"),
+            ));
+        }
     }
 }
 

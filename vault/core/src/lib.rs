@@ -40,6 +40,7 @@ pub mod manager_list;
 pub mod name;
 pub mod node;
 pub mod object_kind;
+pub mod peer_set;
 pub mod pending_actions;
 pub mod places;
 #[cfg(debug_assertions)]
@@ -54,6 +55,7 @@ pub mod root;
 pub mod roster;
 pub mod schedule;
 pub mod seal;
+pub mod seat;
 pub mod service;
 pub mod settings;
 pub mod stamp;

@@ -364,8 +364,12 @@ pub const REPORT_KNOWN_FOR: Duration = Duration::from_secs(1);
 /// Warnings that are taken of one other manager, several times those that there are; the same for characters of a line.
 pub const REPORT_WARNINGS_MAX: usize = 100;
 pub const REPORT_TEXT_CHARS_MAX: usize = 1_000;
-/// How long they have to answer before a new cluster is forced: a handshake on a slow network.
-pub const FORCE_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a manager waits for the reply to a probe, including the handshake.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a starting manager waits for its peers' reports of removals before it takes part in Raft.
+pub const START_PROBE_MAX: Duration = Duration::from_secs(2);
+/// How long the leader waits for a round of heartbeats before it changes the voters.
+pub const RESPONSIVE_MS: u64 = 1_000;
 /// Recipients of one backup: a team and its escrow, many times over.
 pub const BACKUP_RECIPIENTS_MAX: usize = 100;
 /// Bytes of a backup's passphrase at least: whoever guesses it has every secret and the root's key.

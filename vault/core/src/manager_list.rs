@@ -1,4 +1,4 @@
-//! Which managers a node believes that was away: what the managers that it knew say of each other. One that was removed
+//! Which managers a worker trusts after it was offline: what the managers that it knew say of each other. One that was removed
 //! meanwhile still has its key, and says that nothing changed; the others say that it did.
 //!
 //! How they are asked, and how each proves who it is, is not known here.
@@ -24,17 +24,6 @@ pub struct ListedManager {
 pub struct Statement {
     pub from: NodeId,
     pub managers: Vec<ListedManager>,
-}
-
-/// Why nobody is believed yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Undecided {
-    #[error("{answered} of {known} managers answered, and more than half are needed")]
-    TooFew { answered: usize, known: usize },
-    #[error("the managers contradict each other: each says that the other is none")]
-    Contradiction,
-    #[error("the other managers say that this node is none")]
-    NotAManager,
 }
 
 impl ListedManager {
@@ -79,30 +68,6 @@ pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedMana
     let all: BTreeSet<NodeId> = all.collect();
     let confirmed = all.into_iter().filter(|id| is_confirmed(*id, known, said));
     confirmed.filter_map(|id| entry(id, known, said).cloned()).collect()
-}
-
-/// The same for a manager, which takes part in elections: it waits for more than half of those who voted when it was
-/// there, itself included. So no single one can lead it away from the others. What it says itself, asked by itself, is old.
-pub fn agreed(
-    own: NodeId,
-    voters: &BTreeSet<NodeId>,
-    said: &[Statement],
-) -> Result<Vec<ListedManager>, Undecided> {
-    let known: BTreeSet<NodeId> = voters.iter().copied().chain([own]).collect();
-    let is_heard = |one: &&Statement| one.from != own && known.contains(&one.from);
-    let said: Vec<_> = said.iter().filter(is_heard).cloned().collect();
-    let answered = said.len().saturating_add(1);
-    if answered.saturating_mul(2) <= known.len() {
-        return Err(Undecided::TooFew { answered, known: known.len() });
-    }
-    let managers = confirmed(&known, &said);
-    let has_own = managers.iter().any(|one| one.id == own);
-    let has_others = managers.iter().any(|one| one.id != own);
-    match (has_own, has_others) {
-        (true, true) => Ok(managers),
-        (_, false) => Err(Undecided::Contradiction),
-        (false, true) => Err(Undecided::NotAManager),
-    }
 }
 
 /// What a worker remembers of the managers.

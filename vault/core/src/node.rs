@@ -8,6 +8,7 @@ use crate::feature::{self, Level};
 use crate::id::{NodeId, TokenId};
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{HOST_BYTES_MAX, MACHINE_LABEL_BYTES_MAX};
+use crate::seat::Seat;
 use crate::time::Timestamp;
 use crate::versioned::Meta;
 
@@ -187,6 +188,8 @@ pub struct Node {
     pub id: NodeId,
     pub meta: Meta,
     pub hostname: String,
+    /// `Manager` from a promotion until its demotion has finished. Whether the node has a vote in
+    /// between is recorded in Raft's membership.
     pub role: Role,
     pub availability: Availability,
     /// Where others reach it: "IP:PORT".
@@ -199,6 +202,7 @@ pub struct Node {
     pub status: NodeStatus,
     /// Its number in Raft while it is a manager. Never used twice, not even by the same node.
     pub raft_id: Option<u64>,
+    pub seat: Seat,
     /// The keys that prove it: the one last seen, and one that was issued after it.
     pub pins: Vec<KeyPin>,
     /// Its latest certificate in PEM.
@@ -217,6 +221,16 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the name to show to operators: the host name, or the ID while that is unknown.
+    pub fn name(&self) -> &str {
+        if self.hostname.is_empty() { self.id.as_str() } else { &self.hostname }
+    }
+
+    /// Returns the role that an operator asked for last.
+    pub fn desired_role(&self) -> Role {
+        if self.seat.demotion.is_some() { Role::Worker } else { self.role }
+    }
+
     /// What it says of itself now.
     pub fn said(&self) -> Confirmed {
         Confirmed { hostname: self.hostname.clone(), labels: self.machine.labels.clone() }

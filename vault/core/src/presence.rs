@@ -33,12 +33,14 @@ struct Heard {
 pub struct Presence {
     leads_since: Duration,
     heard: BTreeMap<NodeId, Heard>,
+    /// When each manager was last seen in Raft's membership.
+    members: BTreeMap<NodeId, Duration>,
 }
 
 impl Presence {
     /// Nobody was heard yet.
     pub fn from(leads_since: Duration) -> Self {
-        Self { leads_since, heard: BTreeMap::new() }
+        Self { leads_since, heard: BTreeMap::new(), members: BTreeMap::new() }
     }
 
     /// A node begins a session. The one before is none any more.
@@ -67,9 +69,17 @@ impl Presence {
         })
     }
 
+    /// Notes that a node is a Raft member, which has no session. After a demotion it then has the
+    /// usual time to open one before it counts as down.
+    pub fn see_member(&mut self, id: NodeId, now: Duration) {
+        self.heard.remove(&id);
+        self.members.insert(id, now);
+    }
+
     /// Forgets nodes that are not among these.
     pub fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.heard.retain(|id, _| is_kept(*id));
+        self.members.retain(|id, _| is_kept(*id));
     }
 
     /// Of workers with what their records say: those of whom something else is true.
@@ -94,10 +104,11 @@ impl Presence {
     /// Whoever has not found this leader yet is given more time.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {
         let beat = WORKER_BEAT.saturating_add(WORKER_BEAT_SPREAD);
-        let (last, missed) = match self.heard.get(&id) {
-            Some(heard) => (heard.at, WORKER_BEATS_MISSED_MAX),
-            None => (self.leads_since, WORKER_BEATS_MISSED_AT_FIRST),
-        };
+        let (last, missed) =
+            match self.heard.get(&id).map(|one| &one.at).or_else(|| self.members.get(&id)) {
+                Some(at) => (*at, WORKER_BEATS_MISSED_MAX),
+                None => (self.leads_since, WORKER_BEATS_MISSED_AT_FIRST),
+            };
         now.saturating_sub(last) > beat.saturating_mul(missed)
     }
 }

@@ -27,6 +27,7 @@ pub fn of(refusal: &Refusal) -> &'static str {
         Refusal::LabelsTooMany { .. } => "labels_too_many",
         Refusal::NamedTwice { .. } => "named_twice",
         Refusal::LastManager => "last_manager",
+        Refusal::DemotionUnderWay { .. } => "demotion_under_way",
         Refusal::QuorumLoss => "quorum_loss",
         Refusal::NoLabel { .. } => "no_label",
         Refusal::NodeIsManager { .. } => "node_is_manager",

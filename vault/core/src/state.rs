@@ -46,6 +46,7 @@ mod recover;
 mod restore;
 mod rights;
 mod roots;
+mod seats;
 mod secrets;
 mod services;
 mod tasks;
@@ -55,7 +56,6 @@ pub use effects::{Effect, Effects, RightChange, Sample};
 pub use held::Holder;
 pub use issued::{Issued, Revoked};
 use members::Members;
-pub use nodes::PlaceProof;
 pub use policy_file::{FactChange, Plan};
 pub use restore::Restoring;
 pub use secrets::Values;
@@ -251,6 +251,9 @@ impl State {
             Action::DescribeNode(id, said) => self.describe_node(stamp, id, *said),
             Action::RequestRenewal(id) => self.request_renewal(stamp, id),
             Action::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
+            Action::ChangeSeat(id, raft_id, change) => {
+                self.change_seat(stamp, (id, raft_id), change)
+            }
             Action::UpdateNode(update) => self.update_node(stamp, update),
             Action::ConfirmNode(id, known) => self.confirm_node(stamp, id, known),
             Action::RemoveNode(id, force) => self.remove_node(stamp, id, force),

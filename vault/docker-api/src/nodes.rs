@@ -151,7 +151,9 @@ pub(crate) async fn update(
         label_add: added(&node.labels, labels),
         expected: Some(expected),
     };
-    ask(calls::nodes(&backend.calls).update(request)).await?;
+    // A change of role waits for Raft, which may take longer than an ordinary call.
+    let mut nodes = calls::nodes(&backend.calls);
+    calls::ask_to_its_end(async move { nodes.update(request).await }).await?;
     done(StatusCode::OK)
 }
 

@@ -27,7 +27,7 @@ use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
 use crate::client::certificate::certify;
-use crate::manager::manager_poll::{Asker, patience};
+use crate::manager::manager_poll::Asker;
 use crate::manager::{CLUSTER, ManagerError};
 use crate::os::state_dir::HomeError;
 use crate::os::{clock, entropy, simulation};
@@ -268,12 +268,7 @@ impl Worker {
             .map(|one| one.addr)
             .chain(known.into_iter().map(|one| one.addr));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
-        let asker = Asker {
-            tls: &self.tls,
-            cluster: self.membership.cluster,
-            patience: patience(0),
-            rollovers: Vec::new(),
-        };
+        let asker = Asker { tls: &self.tls, cluster: self.membership.cluster };
         let said = match before.known().as_slice() {
             // The first that tells their keys, after an upgrade: their certificates alone were believed until now.
             [] => asker.ask_certified(addrs).await,

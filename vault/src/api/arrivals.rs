@@ -34,7 +34,7 @@ pub(super) fn counted(caller: Caller, node: Option<NodeId>, from: IpAddr) -> (Ra
     match caller {
         Caller::Manager => (Rank::Manager, node),
         Caller::Worker => (Rank::Node, node),
-        // A manager whose new key is not known here yet makes itself known by calls of managers.
+        // The record of a manager that is joining may not have arrived here yet.
         Caller::Certified => (Rank::Node, LimitKey::Certified),
         Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => {
             (Rank::Stranger, from.into())

@@ -1,5 +1,5 @@
-//! The gate of the node port: the certificate proves a key, the node's record decides what it may do, on
-//! every call.
+//! Authorizes every call on the node port. A certificate or peer key only proves a key: the node's
+//! record, or Raft's membership for a peer key, decides what the caller may do.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -28,10 +28,7 @@ use super::quota::{self, Quotas, Terms};
 use crate::manager::Manager;
 use crate::node::Daemon;
 use crate::os::clock;
-use crate::raft::View;
-use crate::storage::recovery_epoch;
 use crate::tls::peer::Proven;
-use crate::tls::trusted_managers::{Trust, raft_id};
 
 /// Puts the gate before services.
 #[derive(Clone)]
@@ -86,17 +83,20 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Answer {
-        let proven = request.extensions().get::<Proven>().cloned();
-        let claim = proven.as_ref().and_then(Proven::node);
+        let proven = request.extensions().get::<Proven>().unwrap_or(&Proven::Nothing);
+        let claim = proven.node();
         let judged = match Call::from_path(request.uri().path()) {
             None => Err(errors::no_such_call()),
             Some(call) => {
                 let manager = self.gate.daemon.manager().ok();
                 let judge = manager.as_ref().filter(|_| !self.gate.is_for_strangers);
                 let caller = judge.map_or(Caller::Stranger, |manager| {
-                    caller(claim, &Known::by(manager), clock::now().secs())
+                    let now_secs = clock::now().secs();
+                    manager
+                        .consensus()
+                        .with_state(|state| caller(proven, manager, state, now_secs).0)
                 });
-                let refusal = || refusal(claim, manager.as_deref());
+                let refusal = || refusal(proven);
                 let counted = || judge.and_then(|_| counted_for(caller, call, claim));
                 may(caller, call).then(counted).ok_or_else(refusal)
             }
@@ -144,79 +144,51 @@ fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Lim
     }
 }
 
-fn refusal(claim: Option<&Claim>, manager: Option<&Manager>) -> Status {
-    let Some(claim) = claim else {
-        return Status::permission_denied("this call needs a certificate of this cluster");
-    };
-    let text = format!("node {} may not make this call", claim.node);
-    match manager {
-        // It may be a manager of before a recovery.
-        Some(manager) => recovery_epoch::refusal(text, manager.membership()),
-        None => Status::permission_denied(text),
-    }
+fn refusal(proven: &Proven) -> Status {
+    Status::permission_denied(match proven {
+        Proven::Node(claim) => format!("node {} may not make this call", claim.node),
+        Proven::Peer(_) => "this peer key may not make this call".to_owned(),
+        Proven::Nothing | Proven::Key(_) => {
+            "this call needs a certificate of this cluster".to_owned()
+        }
+    })
 }
 
-/// What this manager knows of the others.
-pub(super) struct Known {
-    cluster: ClusterId,
-    view: View,
-    trust: Trust,
-}
-
-impl Known {
-    pub(super) fn by(manager: &Manager) -> Self {
-        let consensus = manager.consensus();
-        let cluster = manager.membership().cluster;
-        // In this order, as in `TrustedManagers::raft_id`.
-        Self { cluster, trust: consensus.trusted().trust(), view: consensus.view() }
-    }
-
-    /// The node that proved this, and its key, if that is its newest one and the record has others still.
-    pub(super) fn first_use(&self, claim: &Claim) -> Option<(NodeId, KeyPin)> {
-        let (id, pin) = (NodeId::parse(&claim.node).ok()?, KeyPin(*claim.key.bytes()));
-        self.view.state.has_former_keys(id, pin).then_some((id, pin))
-    }
-}
-
-/// What a connection's other side is, by its record.
-pub(super) fn caller(claim: Option<&Claim>, known: &Known, now_secs: u64) -> Caller {
-    caller_by(claim, known.cluster, (&known.view.state, &known.trust), now_secs)
-}
-
-/// The certificate proves a key. Whose key that is and what its owner may do, the records say, and who is a manager,
-/// after this one was away, most of the others.
-fn caller_by(
-    claim: Option<&Claim>,
-    cluster: ClusterId,
-    (state, trust): (&State, &Trust),
+/// Returns what the other side of a connection is, and the node that it claims to be.
+pub(super) fn caller(
+    proven: &Proven,
+    manager: &Manager,
+    state: &State,
     now_secs: u64,
-) -> Caller {
-    let is_good =
-        |claim: &&Claim| claim.not_after_secs >= now_secs && claim.cluster == cluster.as_str();
-    let Some(claim) = claim.filter(is_good) else { return Caller::Stranger };
-    let Ok(id) = NodeId::parse(&claim.node) else { return Caller::Stranger };
-    let is_certified = claim.role == leaf::Role::Manager;
-    let was_removed = state.was_removed(id);
-    #[cfg(debug_assertions)]
-    if is_certified
-        && (was_removed && planted::on(Bug::RemovedMemberBelieved)
-            || state.node(id).is_some() && planted::on(Bug::DemotedMemberBelieved))
-    {
-        return Caller::Manager;
+) -> (Caller, Option<NodeId>) {
+    match proven {
+        Proven::Node(claim) => {
+            let caller = certified_caller(claim, manager.membership().cluster, state, now_secs);
+            (caller, NodeId::parse(&claim.node).ok())
+        }
+        Proven::Peer(key) => match manager.member_with(*key, state) {
+            Some(id) => (Caller::Manager, Some(id)),
+            #[cfg(debug_assertions)]
+            None if planted::on(Bug::RemovedMemberBelieved)
+                || planted::on(Bug::DemotedMemberBelieved) =>
+            {
+                (Caller::Manager, None)
+            }
+            None => (Caller::Stranger, None),
+        },
+        Proven::Nothing | Proven::Key(_) => (Caller::Stranger, None),
     }
-    if was_removed {
-        return Caller::Stranger;
+}
+
+/// Returns what the holder of a certificate is. No certificate gives a manager's rights.
+fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: u64) -> Caller {
+    let is_valid = claim.not_after_secs >= now_secs && claim.cluster == cluster.as_str();
+    let id = NodeId::parse(&claim.node).ok().filter(|id| is_valid && !state.was_removed(*id));
+    let Some(id) = id else { return Caller::Stranger };
+    if state.node(id).is_some_and(|node| node.is_proven_by(KeyPin(*claim.key.bytes()))) {
+        return Caller::Worker;
     }
-    if raft_id(claim, cluster, state, trust).is_some() {
-        return Caller::Manager;
-    }
-    let is_recorded =
-        state.node(id).is_some_and(|node| node.is_proven_by(KeyPin(*claim.key.bytes())));
-    match (is_recorded, is_certified) {
-        (true, _) => Caller::Worker,
-        (false, true) => Caller::Certified,
-        (false, false) => Caller::Stranger,
-    }
+    if claim.role == leaf::Role::Manager { Caller::Certified } else { Caller::Stranger }
 }
 
 #[cfg(test)]
@@ -225,7 +197,6 @@ mod tests {
     use vault_core::access::CALLS;
     use vault_core::feature::Level;
     use vault_core::labels::Labels;
-    use vault_core::manager_list::ListedManager;
     use vault_core::node::{Availability, Machine, Node, NodeStatus, Role};
     use vault_core::root::NodeTrust;
     use vault_core::state::Restoring;
@@ -258,6 +229,7 @@ mod tests {
             labels: Labels::default(),
             status: NodeStatus::Ready,
             raft_id: (role == Role::Manager).then_some(n.into()),
+            seat: vault_core::seat::Seat::default(),
             pins: pins.iter().map(|pin| KeyPin([*pin; 32])).collect(),
             certificate: String::new(),
             certificate_end_secs: 0,
@@ -296,8 +268,9 @@ mod tests {
         use leaf::Role::{Manager, Worker};
         let state = state();
         for (n, role, key, now, expected) in [
-            (1, Manager, 10, NOW, Caller::Manager),
-            (1, Manager, 11, NOW, Caller::Manager),
+            // Only the peer link gives a manager's rights.
+            (1, Manager, 10, NOW, Caller::Worker),
+            (1, Manager, 11, NOW, Caller::Worker),
             // Its end came while the connection was open.
             (1, Manager, 10, NOW + 1, Caller::Stranger),
             // Signed by the root's key, and none of the record's: by whoever stole that.
@@ -325,50 +298,19 @@ mod tests {
     }
 
     fn by_records(claim: &Claim, state: &State, now: u64) -> Caller {
-        caller_by(Some(claim), cluster(), (state, &Trust::Records), now)
-    }
-
-    /// 1 took another key, 3 was demoted, 6 came, and 4 was removed: all while this manager was away.
-    #[test]
-    fn a_manager_that_was_away_believes_nobody_and_then_whom_most_managers_name() {
-        use leaf::Role::{Manager, Worker};
-        let mut parts = Restoring::default();
-        parts.node(node(1, Role::Manager, &[10]));
-        parts.node(node(2, Role::Worker, &[20]));
-        parts.node(node(3, Role::Manager, &[30]));
-        parts.removed_node(id(4), NOW + 1);
-        let state = parts.finish();
-        let listed = |n: u8, key: u8| {
-            let (raft_id, keys) = (n.into(), vec![KeyPin([key; 32])]);
-            ListedManager { id: id(n), raft_id, addr: String::new(), keys }
-        };
-        let told = Trust::Told([listed(1, 11), listed(6, 60), listed(4, 40)].into());
-        for (n, role, key, away, then) in [
-            (1, Manager, 10, Caller::Worker, Caller::Worker),
-            (1, Manager, 11, Caller::Certified, Caller::Manager),
-            (1, Manager, 99, Caller::Certified, Caller::Certified),
-            (1, Worker, 11, Caller::Stranger, Caller::Stranger),
-            (2, Manager, 20, Caller::Worker, Caller::Worker),
-            (3, Manager, 30, Caller::Worker, Caller::Worker),
-            (4, Manager, 40, Caller::Stranger, Caller::Stranger),
-            (6, Manager, 60, Caller::Certified, Caller::Manager),
-        ] {
-            let claim = claim(n, role, key);
-            for (trust, expected) in [(&Trust::Nobody, away), (&told, then)] {
-                let known = caller_by(Some(&claim), cluster(), (&state, trust), NOW);
-                assert_eq!(known, expected, "{n} {role:?} {key} {trust:?}");
-            }
-        }
+        certified_caller(claim, cluster(), state, now)
     }
 
     // Case C38.
     #[test]
     fn without_a_certificate_only_the_root_and_a_certificate_can_be_asked_for() {
-        let nobody = caller_by(None, cluster(), (&state(), &Trust::Records), NOW);
+        let nobody = Caller::Stranger;
         let may = CALLS.iter().filter(|(call, ..)| may(nobody, *call)).map(|(_, _, path, _)| *path);
         assert_eq!(
             may.collect::<Vec<_>>(),
             [
+                // It refuses callers that did not come over the peer link.
+                "/coffer.v1.Peers/Probe",
                 "/docker.swarmkit.v1.CA/GetRootCACertificate",
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
                 "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",

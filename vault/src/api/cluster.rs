@@ -10,5 +10,6 @@ pub(super) mod forged_certificates;
 pub(super) mod leader_proxy;
 pub(crate) mod log_broker;
 pub(crate) mod peers;
+mod probe;
 pub(crate) mod reports;
 mod task_message;

@@ -15,15 +15,17 @@ use vault_core::command::Action;
 use vault_core::id::NodeId;
 use vault_core::limits::STRANGER_STAYS_MAX;
 use vault_core::node::KeyPin;
+use vault_core::state::State;
 
 use super::arrivals::Arrivals;
-use super::authorize_node::{Known, caller};
+use super::authorize_node::caller;
 use super::cluster::forged_certificates::Suspects;
 use super::connection_end::End;
 use crate::manager::Manager;
 use crate::manager::own_certificate::in_use;
 use crate::os::clock;
 use crate::os::throttle::Throttle;
+use crate::tls::peer::Proven;
 
 /// How often is looked for certificates that ended, even if nothing changes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -42,7 +44,7 @@ pub(super) struct Open {
 }
 
 struct One {
-    claim: Claim,
+    proven: Proven,
     /// Whether it is served as a stranger's.
     is_strangers: bool,
     /// The most that it was: it stays open only as that.
@@ -55,38 +57,46 @@ struct One {
 
 impl Open {
     /// A connection is open from now on. One that is nobody's stays: its calls are refused in words.
-    pub(super) fn add(&self, claim: Claim, known: &Known, rank: Rank) -> End {
+    pub(super) fn add(&self, proven: Proven, caller: Caller, rank: Rank) -> End {
         let (end, over) = oneshot::channel();
-        let was = standing(&claim, known, clock::now().secs());
+        let was = standing(caller);
         let (is_strangers, since) = (rank == Rank::Stranger, Instant::now());
-        self.all.lock().push(One { claim, is_strangers, was, since, over: None, end });
+        self.all.lock().push(One { proven, is_strangers, was, since, over: None, end });
         End::awaited(over)
     }
 
     /// Ends those that are over. Gives when to look again, and who has used his newest key for the first time.
-    fn look(&self, known: &Known, now_secs: u64) -> (Duration, Vec<(NodeId, KeyPin)>) {
+    fn look(
+        &self,
+        manager: &Manager,
+        state: &State,
+        now_secs: u64,
+    ) -> (Duration, Vec<(NodeId, KeyPin)>) {
         let mut first_uses = Vec::new();
         let mut all = self.all.lock();
         let looked = std::mem::take(&mut *all).into_iter().filter_map(|mut one| {
             if one.end.is_closed() {
                 return None;
             }
-            let now = standing(&one.claim, known, now_secs);
+            let now = standing(caller(&one.proven, manager, state, now_secs).0);
             if one.is_strangers && now > Standing::Stranger {
                 // Its node connects again, and is served as what it is.
                 one.end.send(()).ok();
                 return None;
             }
             if now > Standing::Certified {
-                first_uses.extend(known.first_use(&one.claim));
+                first_uses.extend(one.proven.node().and_then(|claim| first_use(state, claim)));
             }
             // Whoever has the root's key can open any number of these.
             let is_late = now == Standing::Certified && one.since.elapsed() > STRANGER_STAYS_MAX;
             if now >= one.was && !is_late {
                 (one.was, one.over) = (now, None);
             } else if one.over.get_or_insert_with(Instant::now).elapsed() >= ANSWERS_GO_FOR {
-                let node = one.claim.node;
-                tracing::info!(node, "connection closed: the node was removed or demoted, or its certificate was revoked");
+                let node = one.proven.node().map(|claim| claim.node.as_str());
+                tracing::info!(
+                    node,
+                    "connection closed: the node was removed or demoted, or its key was replaced"
+                );
                 one.end.send(()).ok();
                 return None;
             }
@@ -105,10 +115,9 @@ impl Open {
             let view = views.borrow_and_update().clone();
             let look = Throttle::begin();
             arrivals.record(&view.state);
-            let known = Known::by(&manager);
-            let (pause, mut first_uses) = self.look(&known, clock::now().secs());
-            // A lone manager shows its key to nobody.
-            first_uses.extend(in_use(&manager).ok().and_then(|own| known.first_use(&own)));
+            let (pause, mut first_uses) = self.look(&manager, &view.state, clock::now().secs());
+            // Managers call each other with their peer keys, so only this one sees its node key in use.
+            first_uses.extend(in_use(&manager).ok().and_then(|own| first_use(&view.state, &own)));
             let rest = look.end();
             used.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
@@ -163,8 +172,14 @@ enum Standing {
     Manager,
 }
 
-fn standing(claim: &Claim, known: &Known, now_secs: u64) -> Standing {
-    match caller(Some(claim), known, now_secs) {
+/// Returns the node and key of a claim, if that is the node's newest key and older ones remain.
+fn first_use(state: &State, claim: &Claim) -> Option<(NodeId, KeyPin)> {
+    let (id, pin) = (NodeId::parse(&claim.node).ok()?, KeyPin(*claim.key.bytes()));
+    state.has_former_keys(id, pin).then_some((id, pin))
+}
+
+fn standing(caller: Caller) -> Standing {
+    match caller {
         Caller::Manager => Standing::Manager,
         Caller::Worker => Standing::Worker,
         Caller::Certified => Standing::Certified,

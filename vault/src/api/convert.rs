@@ -24,6 +24,7 @@ use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
 use super::request_error::RequestError;
 use crate::audit::Audited;
 use crate::manager::{Manager, RequestContext};
+use crate::raft::Standing;
 
 /// A task's command as it is listed. Ten thousand tasks then fit one answer.
 const COMMAND_SHOWN_BYTES: usize = 100;
@@ -285,9 +286,10 @@ fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
     text
 }
 
-/// In this version the one node there is answers, so it is ready, reachable and the leader.
-pub(super) fn node(node: &Node, leader: &str) -> v1::Node {
-    let role = match node.role {
+/// Describes a node. Its role is the desired one, and its manager status is Raft's.
+pub(super) fn node(node: &Node, standing: &Standing) -> v1::Node {
+    let member = node.raft_id.and_then(|raft_id| standing.of_raft_id(raft_id));
+    let role = match node.desired_role() {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,
     };
@@ -297,11 +299,13 @@ pub(super) fn node(node: &Node, leader: &str) -> v1::Node {
         Availability::Drain => v1::Availability::Drain,
     };
     let manager = (node.role == Role::Manager).then(|| v1::ManagerStatus {
-        leader: node.id.as_str() == leader,
+        leader: node.raft_id == standing.leader,
         reachability: match node.status {
-            NodeStatus::Unknown => v1::Reachability::Unknown,
             NodeStatus::Down => v1::Reachability::Unreachable,
-            NodeStatus::Ready => v1::Reachability::Reachable,
+            NodeStatus::Ready if member.is_some_and(|one| one.is_voter && !one.is_coming) => {
+                v1::Reachability::Reachable
+            }
+            NodeStatus::Ready | NodeStatus::Unknown => v1::Reachability::Unknown,
         }
         .into(),
         addr: node.addr.clone(),
@@ -321,6 +325,7 @@ pub(super) fn node(node: &Node, leader: &str) -> v1::Node {
         }
         .into(),
         manager,
+        role_obstacle: String::new(),
         engine_version: node.engine_version.clone(),
         addr: node.addr.clone(),
         labels: node.labels.as_map().clone(),

@@ -95,6 +95,7 @@ pub(super) fn of_call(error: &CallError) -> Status {
         CallError::Locked => standing("locked", error),
         CallError::Worker => standing("worker", error),
         CallError::Manager(error) => of_manager_call(error),
+        CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }
 }
@@ -115,9 +116,11 @@ pub(super) fn of_init(error: &InitError) -> Status {
 
 pub(super) fn of_force(error: &ForceError) -> Status {
     let code = match error {
-        ForceError::NotInACluster | ForceError::Locked | ForceError::LeftBehind { .. } => {
-            Code::FailedPrecondition
-        }
+        ForceError::NotInACluster
+        | ForceError::Locked
+        | ForceError::LeftBehind { .. }
+        | ForceError::Removed { .. }
+        | ForceError::HasLeader { .. } => Code::FailedPrecondition,
         ForceError::Port(_) | ForceError::Alone(_) | ForceError::Manager(_) => Code::Internal,
     };
     Status::new(code, chain(error))
@@ -142,6 +145,7 @@ pub(super) fn of_leave(error: &LeaveError) -> Status {
         LeaveError::NotInACluster
         | LeaveError::LastManager
         | LeaveError::Manager { .. }
+        | LeaveError::StillNeeded(_)
         | LeaveError::Locked => Code::FailedPrecondition,
         LeaveError::RootOnly => Code::PermissionDenied,
         LeaveError::Io(_) => Code::Internal,
@@ -179,6 +183,8 @@ fn of_join(error: &JoinError) -> Status {
         JoinError::Certificate(_)
         | JoinError::Answer(_)
         | JoinError::Request(_)
+        | JoinError::Key(_)
+        | JoinError::Identity(_)
         | JoinError::Tls(_)
         | JoinError::Memory(_)
         | JoinError::Io(_)

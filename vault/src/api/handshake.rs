@@ -12,12 +12,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
 use vault_core::addresses::{Rank, Route, is_a_nodes};
-use vault_core::id::NodeId;
 use vault_core::limits::HANDSHAKE_MS_MAX;
 use vault_core::places::LimitKey;
 
 use super::arrivals::{Arrivals, counted};
-use super::authorize_node::{Known, caller};
+use super::authorize_node::caller;
 use super::cluster::leader_proxy::{Asked, Begun, Kept, Spliced, answer};
 use super::connection_end::End;
 use super::connection_revocation::Open;
@@ -28,10 +27,8 @@ use crate::os::clock;
 use crate::os::poll_limiter::PollLimiter;
 use crate::os::simulation::Wire;
 use crate::tls::peer::Proven;
-use crate::tls::{ALPN_RETURN, Tls};
+use crate::tls::{ALPN_RETURN, PEER_LINK, Tls, proven_key};
 
-/// How long a manager is believed on one connection whose certificate had ended before.
-const LATE_SECS: u64 = 3_600;
 /// How often the log says of one address that somebody was not let in, and of how many within that time.
 const TOLD_EVERY: Duration = Duration::from_mins(1);
 const TOLD_MAX: usize = 100;
@@ -126,15 +123,16 @@ impl Greeter {
         let proven = prove(&stream)?;
         let manager = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok());
         let (rank, end, counted_for) = match (&proven, manager) {
-            (Proven::Node(claim), Some(manager)) => {
-                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let shown = shown.map_or_else(Vec::new, |own| own.to_vec());
-                self.open.suspects.shown(&shown, claim, &manager.consensus().view().state);
-                let known = Known::by(&manager);
-                let caller = caller(Some(claim), &known, clock::now().secs());
-                let node = NodeId::parse(&claim.node).ok();
+            (Proven::Node(_) | Proven::Peer(_), Some(manager)) => {
+                let state = manager.consensus().view().state;
+                if let Proven::Node(claim) = &proven {
+                    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                    let shown = shown.map_or_else(Vec::new, |own| own.to_vec());
+                    self.open.suspects.shown(&shown, claim, &state);
+                }
+                let (caller, node) = caller(&proven, &manager, &state, clock::now().secs());
                 let (rank, counted_for) = counted(caller, node, from);
-                (rank, self.open.add(claim.clone(), &known, rank), counted_for)
+                (rank, self.open.add(proven.clone(), caller, rank), counted_for)
             }
             _ => (Rank::Stranger, End::never(), from.into()),
         };
@@ -169,16 +167,12 @@ fn is_no_tls(error: &io::Error) -> bool {
 /// What the other side proved. Whether its certificate holds was judged in the handshake.
 fn prove(stream: &TlsStream<Kept>) -> io::Result<Proven> {
     let session = stream.get_ref().1;
+    if session.server_name() == Some(PEER_LINK) {
+        return proven_key(session).map(Proven::Peer);
+    }
     let own = session.peer_certificates().and_then(|chain| chain.first());
     let Some(own) = own else { return Ok(Proven::Nothing) };
-    let mut claim = Claim::of(own).map_err(io::Error::other)?;
-    if session.alpn_protocol() == Some(ALPN_RETURN) {
-        return Ok(Proven::Key(claim));
-    }
-    let now_secs = clock::now().secs();
-    if claim.not_after_secs < now_secs {
-        // Believed though it has ended: for a while, in which it gets another one.
-        claim.not_after_secs = now_secs.saturating_add(LATE_SECS);
-    }
-    Ok(Proven::Node(claim))
+    let claim = Claim::of(own).map_err(io::Error::other)?;
+    let is_returning = session.alpn_protocol() == Some(ALPN_RETURN);
+    Ok(if is_returning { Proven::Key(claim) } else { Proven::Node(claim) })
 }

@@ -10,6 +10,7 @@ use proto::swarmkit::log_broker_server::LogBrokerServer;
 use proto::swarmkit::node_ca_server::NodeCaServer;
 use proto::v1::audit_relay_server::AuditRelayServer;
 use proto::v1::managers_server::ManagersServer;
+use proto::v1::peers_server::PeersServer;
 use proto::v1::raft_server::RaftServer;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -84,6 +85,7 @@ async fn serve(
                 .layer(NodeGateLayer::for_nodes(Arc::clone(&daemon)))
                 .add_service(service!(RaftServer, Arc::new(door.clone())))
                 .add_service(service!(ManagersServer, Arc::clone(&daemon)))
+                .add_service(service!(PeersServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .add_service(service!(CaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
                 .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))

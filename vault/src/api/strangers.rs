@@ -1,4 +1,4 @@
-//! The node port as callers see it that proved nothing, or a key alone: three calls, in little memory. What one such
+//! The node port as callers see it that proved nothing, or a key alone: four calls, in little memory. What one such
 //! connection may say and how long it may stay stands in `node_connection`.
 
 use std::io;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use proto::swarmkit::ca_server::CaServer;
 use proto::swarmkit::node_ca_server::NodeCaServer;
+use proto::v1::peers_server::PeersServer;
 use tokio::sync::mpsc::Receiver;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
@@ -30,6 +31,7 @@ pub(super) async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let ca = CaServer::from_arc(Arc::clone(&daemon));
     let node_ca = NodeCaServer::from_arc(Arc::clone(&daemon));
+    let peers = PeersServer::from_arc(Arc::clone(&daemon));
     Server::builder()
         .max_concurrent_streams(STRANGER_CALLS_MAX)
         .http2_max_local_error_reset_streams(Some(REFUSED_CALLS_MAX))
@@ -39,6 +41,7 @@ pub(super) async fn serve(
         .layer(NodeGateLayer::for_strangers(daemon))
         .add_service(ca.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
         .add_service(node_ca.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
+        .add_service(peers.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop)
         .await
 }

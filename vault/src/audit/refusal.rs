@@ -12,6 +12,7 @@ pub(crate) fn code_of(refusal: &Refusal) -> Code {
         | Refusal::NoPreviousSpec { .. }
         | Refusal::LastManager
         | Refusal::QuorumLoss
+        | Refusal::DemotionUnderWay { .. }
         | Refusal::NodeIsManager { .. }
         | Refusal::NodeIsNotDown { .. }
         | Refusal::NodeIsEngine { .. }

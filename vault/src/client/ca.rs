@@ -7,12 +7,7 @@ use proto::swarmkit::node_spec;
 use tonic::Status;
 use tonic::transport::Channel;
 use vault_core::feature::Level;
-use vault_core::id::NodeId;
-use vault_core::node::{Availability, Role};
-use vault_core::unlock::UnlockKey;
-use zeroize::Zeroizing;
-
-use crate::storage::diskkey::Locked;
+use vault_core::node::Availability;
 
 /// A certificate, as the cluster's managers issued it.
 pub(crate) struct IssuedCertificate {
@@ -66,30 +61,4 @@ pub(crate) async fn issue(
     let certificate = String::from_utf8(certificate);
     let certificate = certificate.map_err(|_| Status::internal("the certificate is not PEM"))?;
     Ok(IssuedCertificate { node_id, certificate })
-}
-
-/// Asks a manager what a node is by now.
-pub(crate) async fn role_of(channel: Channel, id: NodeId) -> Result<Role, Status> {
-    let asked = swarmkit::NodeCertificateStatusRequest { node_id: id.to_string() };
-    let answer = NodeCaClient::new(channel).node_certificate_status(asked).await?.into_inner();
-    let role = swarmkit::NodeRole::try_from(answer.certificate.unwrap_or_default().role);
-    match role.map_err(|_| Status::internal("not a role"))? {
-        swarmkit::NodeRole::Worker => Ok(Role::Worker),
-        swarmkit::NodeRole::Manager => Ok(Role::Manager),
-    }
-}
-
-/// Asks a manager for the unlock key; nothing if autolock is off.
-pub(crate) async fn unlock_key(channel: Channel) -> Result<Option<Locked>, Status> {
-    let asked = swarmkit::GetUnlockKeyRequest {};
-    let answer = CaClient::new(channel).get_unlock_key(asked).await?.into_inner();
-    let bytes = Zeroizing::new(answer.unlock_key);
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let key = bytes.as_slice().try_into();
-    let key = UnlockKey::new(key.map_err(|_| Status::internal("not an unlock key"))?);
-    let version = u32::try_from(answer.version.unwrap_or_default().index);
-    let version = version.map_err(|_| Status::internal("not an unlock key's version"))?;
-    Ok(Some(Locked { key, version }))
 }

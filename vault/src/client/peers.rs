@@ -1,11 +1,12 @@
 //! `Managers` of another manager: what managers give each other besides Raft.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use pki::rollover::{ROLLOVERS_MAX, Rollover};
 use proto::v1;
 use proto::v1::managers_client::ManagersClient;
+use proto::v1::peers_client::PeersClient;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use vault_core::command::ManagerPlace;
@@ -16,9 +17,12 @@ use vault_core::limits::{
 };
 use vault_core::manager_list::ListedManager;
 use vault_core::node::{KeyPin, PINS_MAX};
-use vault_core::seal::{Epoch, KEY_BYTES};
+use vault_core::peer_set::MemberList;
+use vault_core::unlock::UnlockKey;
 use zeroize::Zeroizing;
 
+use crate::raft::carried_from;
+use crate::storage::diskkey::Locked;
 use crate::storage::keyring::Carried;
 use crate::tls::{Dialer, Lane};
 
@@ -27,62 +31,122 @@ pub(crate) struct Admitted {
     pub cluster: ClusterId,
     pub raft_id: u64,
     pub recovery_epoch: u32,
+    pub membership: MemberList,
+    pub keys: Carried,
+    /// Present while autolock is on.
+    pub locked: Option<Locked>,
 }
 
-fn client(dialer: &Dialer, addr: &str, node_id: &str) -> ManagersClient<Channel> {
-    ManagersClient::new(dialer.channel(addr, node_id, Lane::Calls))
+/// A reply to a probe, before its sender is authenticated.
+pub(crate) struct Probed {
+    pub node: NodeId,
+    /// The address that the sender announces, or empty.
+    pub addr: String,
+    pub recovery_epoch: u32,
+    pub has_leader: bool,
+    pub removed: BTreeSet<u64>,
+    pub rollovers: Vec<Rollover>,
+    pub membership: MemberList,
+}
+
+fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
+    ManagersClient::new(dialer.channel(node_id, Lane::Calls))
 }
 
 /// Asks another manager for the data keys.
-pub(crate) async fn keyring(dialer: &Dialer, addr: &str, node_id: &str) -> Result<Carried, Status> {
-    let answer = client(dialer, addr, node_id).keyring(v1::KeyringRequest {}).await?;
-    carried_from(answer.into_inner().keys)
+pub(crate) async fn keyring(dialer: &Dialer, node_id: &str) -> Result<Carried, Status> {
+    carried_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
 }
 
-/// Has another manager keep data keys on its disk.
-pub(crate) async fn keep_keys(
+/// Asks another manager to issue this manager's certificate. It appears in the node's record.
+pub(crate) async fn renew(
     dialer: &Dialer,
-    addr: &str,
     node_id: &str,
-    keys: &Carried,
+    request: &str,
+    in_use: KeyPin,
 ) -> Result<(), Status> {
-    let request = v1::KeepKeysRequest { keys: carried_to(keys) };
-    client(dialer, addr, node_id).keep_keys(request).await?;
-    Ok(())
+    let request = v1::RenewManagerRequest { request: request.into(), key_in_use: in_use.0.into() };
+    client(dialer, node_id).renew(request).await.map(drop)
 }
 
-/// Asks to take part, at this address.
-pub(crate) async fn admit(channel: Channel, place: &ManagerPlace) -> Result<Admitted, Status> {
+/// Asks to be admitted as a manager with this address and peer key.
+pub(crate) async fn admit(
+    channel: Channel,
+    place: &ManagerPlace,
+    peer_key: KeyPin,
+) -> Result<Admitted, Status> {
     let ManagerPlace { addr, hostname, engine_version, level, machine: _ } = place.clone();
-    let request = v1::AdmitRequest { addr, hostname, engine_version, level: level.0 };
+    let (level, peer_key) = (level.0, peer_key.0.to_vec());
+    let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
     let answer = ManagersClient::new(channel).admit(request).await?.into_inner();
-    let cluster = ClusterId::parse(&answer.cluster_id);
-    let cluster = cluster.map_err(|_| Status::internal("the answer names no cluster"))?;
-    let v1::AdmitResponse { raft_id, recovery_epoch, .. } = answer;
-    Ok(Admitted { cluster, raft_id, recovery_epoch })
+    let (unlock_key, version) = (Zeroizing::new(answer.unlock_key), answer.lock_version);
+    let locked = match unlock_key.as_slice().try_into() {
+        Ok(key) => Some(Locked { key: UnlockKey::new(key), version }),
+        Err(_) if unlock_key.is_empty() => None,
+        Err(_) => return Err(invalid("unlock key")),
+    };
+    Ok(Admitted {
+        cluster: ClusterId::parse(&answer.cluster_id).map_err(|_| invalid("cluster ID"))?,
+        raft_id: answer.raft_id,
+        recovery_epoch: answer.recovery_epoch,
+        membership: members_from(answer.membership)?,
+        keys: carried_from(answer.keys)?,
+        locked,
+    })
 }
 
-/// Asks another manager for the data keys, over a connection that is there.
-pub(crate) async fn keyring_over(channel: Channel) -> Result<Carried, Status> {
-    let answer = ManagersClient::new(channel).keyring(v1::KeyringRequest {}).await?;
-    carried_from(answer.into_inner().keys)
+/// Announces this manager's address, and asks which of these members were removed.
+pub(crate) async fn probe(
+    channel: Channel,
+    cluster: ClusterId,
+    addr: String,
+    members: Vec<(NodeId, u64)>,
+) -> Result<Probed, Status> {
+    let members = members.into_iter().map(|(id, raft_id)| v1::ListedManager {
+        node_id: id.to_string(),
+        raft_id,
+        ..v1::ListedManager::default()
+    });
+    let (cluster_id, members) = (cluster.to_string(), members.collect());
+    let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
+    let answer = client.probe(v1::ProbeRequest { cluster_id, addr, members }).await?.into_inner();
+    Ok(Probed {
+        node: NodeId::parse(&answer.node_id).map_err(|_| invalid("node ID"))?,
+        addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
+        recovery_epoch: answer.recovery_epoch,
+        has_leader: answer.has_leader,
+        removed: answer.removed.into_iter().take(MANAGERS_TOLD_MAX).collect(),
+        rollovers: rollovers_from(&answer.rollovers),
+        membership: members_from(answer.membership)?,
+    })
+}
+
+fn invalid(what: &str) -> Status {
+    Status::internal(format!("the manager's response has an invalid {what}"))
+}
+
+pub(crate) fn members_to(list: &MemberList) -> v1::MemberList {
+    v1::MemberList { index: list.index, members: list.members.iter().map(listed_to).collect() }
+}
+
+fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
+    let v1::MemberList { index, members } = list.unwrap_or_default();
+    let members = members.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
+    let members = members.collect::<Option<_>>().ok_or_else(|| invalid("list of members"))?;
+    Ok(MemberList { index, members })
 }
 
 /// Asks whoever answers who the managers are, and how its own keys followed each other.
-pub(crate) async fn list(
-    channel: Channel,
-    own: &[Rollover],
-) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
-    let rollovers = own.iter().map(Rollover::encode).collect();
+pub(crate) async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
     let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
-    let answer = { client }.list(v1::ListManagersRequest { rollovers }).await?.into_inner();
+    let answer = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
     let managers = answer.managers.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
     let managers = managers.collect::<Option<Vec<_>>>();
     let managers = managers.ok_or_else(|| Status::internal("the managers' list does not read"))?;
     Ok((rollovers_from(&answer.rollovers), managers))
 }
 
-pub(crate) fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
+fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
     all.iter().take(ROLLOVERS_MAX).filter_map(|one| Rollover::decode(one)).collect()
 }
 
@@ -104,43 +168,24 @@ pub(crate) fn listed_to(one: &ListedManager) -> v1::ListedManager {
     v1::ListedManager { node_id, raft_id: one.raft_id, addr, keys }
 }
 
-/// Who answers at an address. An answer of another node is no answer.
-pub(crate) async fn hello(
-    dialer: &Dialer,
-    addr: &str,
-    node_id: &str,
-) -> Result<v1::HelloResponse, Status> {
-    let answer = client(dialer, addr, node_id).hello(v1::HelloRequest {}).await?.into_inner();
-    if answer.node_id == node_id { Ok(answer) } else { Err(Status::aborted("another node")) }
+/// Checks that a peer is running, and returns its clock.
+pub(crate) async fn hello(dialer: &Dialer, node_id: &str) -> Result<v1::HelloResponse, Status> {
+    Ok(client(dialer, node_id).hello(v1::HelloRequest {}).await?.into_inner())
 }
 
 /// What tasks of a service wrote where another manager hears of it.
 pub(crate) async fn logs(
     dialer: &Dialer,
-    addr: &str,
     node_id: &str,
     asked: v1::LogsRequest,
 ) -> Result<Streaming<v1::LogsChunk>, Status> {
-    let channel = dialer.channel(addr, node_id, Lane::Output);
+    let channel = dialer.channel(node_id, Lane::Output);
     Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
 }
 
 /// For calls about another manager's audit. Like the output of tasks, they hold up nothing else.
-pub(crate) fn for_audit(dialer: &Dialer, addr: &str, node_id: &str) -> ManagersClient<Channel> {
-    ManagersClient::new(dialer.channel(addr, node_id, Lane::Output))
-}
-
-pub(crate) fn carried_to(keys: &Carried) -> Vec<v1::DataKey> {
-    keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
-}
-
-pub(crate) fn carried_from(keys: Vec<v1::DataKey>) -> Result<Carried, Status> {
-    let read = keys.into_iter().map(|one| {
-        let bytes = Zeroizing::new(one.key);
-        let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
-        Some((Epoch(one.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
-    });
-    read.collect::<Option<Carried>>().ok_or_else(|| Status::invalid_argument("not data keys"))
+pub(crate) fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
+    ManagersClient::new(dialer.channel(node_id, Lane::Output))
 }
 
 /// What one manager says.
@@ -162,9 +207,9 @@ pub(crate) struct Follower {
     pub silent_ms: Option<u64>,
 }
 
-/// Asks a manager over a connection to it.
-pub(crate) async fn report(channel: Channel) -> Result<Report, Status> {
-    let answer = ManagersClient::new(channel).report(v1::ReportRequest {}).await?.into_inner();
+/// Asks a peer for its report.
+pub(crate) async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
+    let answer = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
     let followers = answer.followers.into_iter();
     let followers = followers.map(|one| {
         let v1::FollowerState { node_id, matched, silent_ms } = one;

@@ -55,10 +55,6 @@ async fn ask_all(manager: &Manager) {
         }
     });
     futures_util::future::join_all(asked).await;
-    if manager.consensus().standing().leader.is_none() {
-        // They may have gone on without this manager: its log says so, whoever looks at a screen or not.
-        manager.reports().ask(manager).await;
-    }
 }
 
 async fn ask(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
@@ -69,7 +65,7 @@ async fn ask(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
 
 async fn question(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
     let (sent, start) = (clock::now(), Instant::now());
-    let call = client::peers::hello(manager.dialer(), &member.addr, &member.node_id);
+    let call = client::peers::hello(manager.dialer(), &member.node_id);
     let answer = timeout(Duration::from_millis(DIAL_MS_MAX), call).await.ok()?.ok()?;
     let took_ns = u64::try_from(start.elapsed().as_nanos()).ok()?;
     manager.meters().clients.heard(&answer.served_keys);

@@ -15,7 +15,7 @@ use vault_core::seal::{DataKey, Epoch, Kind, OpenError, SealContext, Sealed, ope
 use vault_core::state::State;
 use vault_core::versioned::Class;
 
-use super::{Controller, Next, run_also};
+use super::{Controller, Next, run};
 use crate::manager::{CallError, Manager};
 use crate::os::entropy;
 use crate::raft::{ProposeError, View};
@@ -48,8 +48,7 @@ enum RotationError {
 
 /// Keeps this manager's keys in step with the state; on the leader, also rotates. Until consensus ends.
 pub async fn keep_keys(manager: Arc<Manager>) {
-    let missed = manager.keys().missed();
-    Box::pin(run_also(DataKeyRotation::default(), manager, Some(missed))).await;
+    Box::pin(run(DataKeyRotation::default(), manager)).await;
 }
 
 #[derive(Default)]
@@ -103,12 +102,9 @@ async fn follow(
         return Ok(());
     }
     let meant = state.key_in_use();
-    let missed = *manager.keys().missed().borrow();
-    let is_missed = |epoch| manager.keys().ring().key(epoch).is_none();
-    if !manager.keys().ring().has(meant) || missed.is_some_and(is_missed) {
+    // A manager that replays its log passes through epochs whose keys the leader has destroyed.
+    if !manager.keys().ring().has(meant) && manager.read().await?.state.key_in_use() == meant {
         ring::fetch(manager, meant).await?;
-        // Nobody has it if this did not bring it: whoever needs it says so again.
-        manager.keys().missed_no_more();
     }
     if manager.keys().ring().epochs().any(|epoch| epoch < state.oldest_epoch()) {
         // The newest snapshot must not need an old key either.
@@ -154,8 +150,7 @@ async fn begin(manager: &Manager, wish: Wish, leading: &mut Leading) -> Result<(
         return Err(RotationError::KeyGone { epoch: epoch.0 });
     };
     let digest = Some(digest_of(key));
-    // On every manager's disk before anything is sealed under it.
-    ring::spread(manager).await?;
+    // Replication sends the key ahead of this entry, so a majority has it once the entry commits.
     manager.act(Action::UseEpoch(UseEpoch { epoch, digest, fulfils })).await?;
     reseal(manager, epoch).await
 }

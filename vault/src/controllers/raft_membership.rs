@@ -1,39 +1,53 @@
-//! On the leader: brings Raft's membership in step with the records of the managers, and says which nodes
-//! are heard of. On every manager: others are called where their records say.
+//! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
+//! records which managers are down. `vault_core::roster` decides the steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::Instant;
 use vault_core::command::Action;
-use vault_core::id::NodeId;
-use vault_core::limits::{DIAL_MS_MAX, MANAGER_SILENT_MS};
-use vault_core::node::NodeStatus;
-use vault_core::roster::{Member, Roster, Step, Wanted, steps};
+use vault_core::limits::MANAGER_SILENT_MS;
+use vault_core::manager_list::ListedManager;
+use vault_core::node::{Node, NodeStatus};
+use vault_core::roster::{MembershipStep, Recorded, Roster};
+use vault_core::seat::SeatChange;
 use vault_core::state::State;
 
 use super::{Controller, Next};
-use crate::client;
-use crate::manager::Manager;
-use crate::raft::{MemberChangeError, Standing, View};
+use crate::manager::roster::roster;
+use crate::manager::{CallError, Manager};
+use crate::raft::{MemberChange, MemberChangeError, Standing, View};
 
-/// How often the leader looks, even if nothing is heard.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The same while somebody catches up or something failed.
-const LOOK_SOON: Duration = Duration::from_millis(100);
+/// The pause between checks while nothing is pending.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The pause while a change is pending, or after a failure.
+const CHECK_SOON: Duration = Duration::from_millis(50);
+/// How long a new learner may take to answer for the first time before it counts as down.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// Has those take part whose records say so.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    #[error(transparent)]
+    Change(#[from] MemberChangeError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("the new manager {name} does not answer at {addr}")]
+    Unreachable { name: String, addr: String },
+}
+
+/// The controller of promotions, demotions and the members' keys and addresses.
 #[derive(Default)]
 pub(crate) struct RaftMembership {
-    places: BTreeMap<NodeId, String>,
+    /// When each learner was first seen.
+    learners: BTreeMap<u64, Instant>,
 }
 
 impl Controller for RaftMembership {
     const NAME: &'static str = "raft-membership";
-    const RETRY: Duration = LOOK_SOON;
+    const RETRY: Duration = Duration::from_millis(100);
     type Watched = u64;
-    type Error = MemberChangeError;
+    type Error = StepError;
 
     fn watched(&self, state: &State) -> u64 {
         state.workload_index()
@@ -44,121 +58,132 @@ impl Controller for RaftMembership {
         manager: &Arc<Manager>,
         view: &View,
         _leads: bool,
-    ) -> Result<Next, MemberChangeError> {
-        follow_places(manager, &view.state, &mut self.places);
+    ) -> Result<Next, StepError> {
         let standing = manager.consensus().standing();
         if !standing.is_leader || view.state.cluster().is_none() {
-            return Ok(Next::Within(LOOK_EVERY));
+            return Ok(Next::Within(CHECK_EVERY));
         }
-        let steps = steps(&roster(manager, &standing), &wanted(&view.state));
-        let is_busy = !steps.is_empty() || standing.members.iter().any(|one| !one.is_voter);
-        let mut failed = None;
-        for step in steps {
-            match take(manager, step).await {
-                Ok(()) => {
-                    failed = None;
-                    break;
-                }
-                // The next one may be possible.
-                Err(error) => failed = Some(error),
-            }
+        self.report(manager, &view.state, &standing).await;
+        let known = roster(&standing, &view.state);
+        if !known.steps().is_empty() && take_a_step(manager, &known).await? {
+            return Ok(Next::Now);
         }
-        report(manager, &view.state, &standing).await;
-        match failed {
-            Some(error) => Err(error),
-            None => Ok(Next::Within(if is_busy { LOOK_SOON } else { LOOK_EVERY })),
-        }
+        let is_pending =
+            |one: &Recorded| known.role_obstacle(one).is_some() || one.seat.next_key.is_some();
+        let is_busy = known.records.iter().any(is_pending);
+        Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
     }
 }
 
-/// Each manager is called where its record says, from when that has changed: what it said of itself meanwhile may
-/// be newer than a record that stays as it was.
-fn follow_places(manager: &Manager, state: &State, places: &mut BTreeMap<NodeId, String>) {
-    for node in state.managers().filter(|node| !node.addr.is_empty()) {
-        if places.get(&node.id) != Some(&node.addr) {
-            manager.dialer().place(node.id.as_str(), &node.addr);
-            places.insert(node.id, node.addr.clone());
-        }
-    }
-    places.retain(|id, _| state.node(*id).is_some());
-}
-
-fn wanted(state: &State) -> Vec<Wanted> {
-    let wanted = state.managers().filter_map(|node| {
-        let (node_id, addr) = (node.id.to_string(), node.addr.clone());
-        Some(Wanted { raft_id: node.raft_id?, node_id, addr })
-    });
-    wanted.collect()
-}
-
-fn roster(manager: &Manager, standing: &Standing) -> Roster {
-    let members = standing.members.iter().map(|member| Member {
-        raft_id: member.raft_id,
-        addr: member.addr.clone(),
-        is_voter: member.is_voter,
-        matched: member.matched,
-    });
-    Roster {
-        own: manager.membership().raft_id,
-        last_index: standing.last_index,
-        is_changing: standing.is_changing,
-        members: members.collect(),
-    }
-}
-
-async fn take(manager: &Manager, step: Step) -> Result<(), MemberChangeError> {
+/// Takes the first step that succeeds, and returns whether there was one.
+async fn take_a_step(manager: &Manager, known: &Roster) -> Result<bool, StepError> {
     let consensus = manager.consensus();
-    match step {
-        Step::Vote(voters) => {
-            consensus.set_voters(voters.clone()).await?;
-            tracing::info!(?voters, "these managers vote from now on");
-            Ok(())
-        }
-        Step::HandOver => {
-            consensus.hand_over().await;
-            Ok(())
-        }
-        Step::Learn(one) => {
-            // Raft must not wait for somebody who is not there.
-            let call = client::peers::hello(manager.dialer(), &one.addr, &one.node_id);
-            let patience = Duration::from_millis(DIAL_MS_MAX);
-            match timeout(patience, call).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(status)) => {
-                    return Err(MemberChangeError::Failed(status.message().to_owned()));
-                }
-                Err(_) => return Err(MemberChangeError::Failed("no answer in time".to_owned())),
-            }
-            tracing::info!(node = one.node_id, addr = one.addr, "a manager follows the log");
-            consensus.add_learner(one.raft_id, &one.node_id, &one.addr).await
-        }
-        Step::Move(one) => consensus.move_member(one.raft_id, &one.node_id, &one.addr).await,
-        Step::Leave(members) => consensus.remove_learners(members).await,
+    let mut responsive = None;
+    if known.steps().iter().any(changes_voters) {
+        responsive = Some(consensus.heartbeat_round().await);
     }
+    // In this order: the membership must be at least as new as the records.
+    let view = manager.read().await?;
+    let standing = consensus.standing();
+    if !standing.is_leader || !standing.is_membership_committed {
+        return Ok(false);
+    }
+    let mut roster = roster(&standing, &view.state);
+    for member in &mut roster.members {
+        member.is_responsive = responsive.as_ref().is_some_and(|all| all.contains(&member.raft_id));
+    }
+    let mut result = Ok(false);
+    for step in roster.steps() {
+        result = take(manager, &roster, step).await.map(|()| true);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
 }
 
-/// Says which managers are heard of. What is said of workers is not the leader's own to know.
-async fn report(manager: &Manager, state: &State, standing: &Standing) {
-    let own = manager.node_id();
-    let heard = |id: NodeId| {
-        let member = standing.of_node(id.as_str())?;
-        let silent = member.silent_millis.unwrap_or_default();
-        Some(if id == own || silent < MANAGER_SILENT_MS {
-            NodeStatus::Ready
-        } else {
-            NodeStatus::Down
-        })
+/// Whether a step needs to know which managers answer right now.
+fn changes_voters(step: &MembershipStep) -> bool {
+    matches!(
+        step,
+        MembershipStep::SetVoters(_)
+            | MembershipStep::HandOver
+            | MembershipStep::ChangeSeat(_, _, SeatChange::StartDemotion)
+    )
+}
+
+async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Result<(), StepError> {
+    let listed = |one: Recorded| ListedManager {
+        id: one.id,
+        raft_id: one.raft_id,
+        addr: one.addr,
+        keys: one.seat.keys(),
     };
-    let changed: Vec<_> = state
-        .managers()
-        .filter_map(|node| Some((node.id, node.status, heard(node.id)?)))
-        .filter(|(_, before, now)| before != now)
-        .map(|(id, _, now)| (id, now))
-        .collect();
-    if changed.is_empty() {
-        return;
+    let change = match step {
+        MembershipStep::SetVoters(voters) => {
+            tracing::info!(?voters, "changing the voters");
+            MemberChange::SetVoters(voters)
+        }
+        MembershipStep::AddLearner(one) => {
+            // Once a node has answered with its key, its files are in place and it will not ask to
+            // be admitted again. Before that, it may come back with another key and an empty disk.
+            let addr = manager.dialer().address_of(one.id.as_str());
+            let addr = addr.unwrap_or_else(|| one.addr.clone());
+            if manager.key_at(&addr).await != one.seat.peer_key {
+                return Err(StepError::Unreachable { name: one.name, addr });
+            }
+            tracing::info!(node = %one.id, addr, "adding a manager without a vote");
+            MemberChange::SetMember(listed(one))
+        }
+        MembershipStep::UpdateMember(one) => MemberChange::SetMember(listed(one)),
+        MembershipStep::RemoveLearner(raft_id) => MemberChange::RemoveLearner(raft_id),
+        MembershipStep::HandOver => {
+            let is_done = manager.consensus().hand_over().await;
+            return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
+        }
+        MembershipStep::ChangeSeat(id, raft_id, change) => {
+            let mut members = roster.members.iter();
+            let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
+            if change == SeatChange::StartDemotion && is_silent {
+                // It gets no heartbeats after this, and `node rm` needs to know that it is down.
+                manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)])).await?;
+            }
+            manager.act(Action::ChangeSeat(id, raft_id, change)).await?;
+            return Ok(());
+        }
+    };
+    Ok(manager.consensus().change_members(roster.membership_index, change).await?)
+}
+
+impl RaftMembership {
+    /// Records which members answer. Sessions tell the same of all other nodes.
+    async fn report(&mut self, manager: &Manager, state: &State, standing: &Standing) {
+        let learners = standing.members.iter().filter(|member| !member.is_voter);
+        let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
+        self.learners = learners.map(|member| (member.raft_id, since(member.raft_id))).collect();
+        let changed = state.managers().filter_map(|node| {
+            let status = self.status(node, manager, standing)?;
+            (status != node.status).then_some((node.id, status))
+        });
+        let changed: Vec<_> = changed.collect();
+        if !changed.is_empty()
+            && let Err(error) = manager.act(Action::ReportNodes(changed)).await
+        {
+            tracing::debug!(%error, "cannot record which managers are down");
+        }
     }
-    if let Err(error) = manager.act(Action::ReportNodes(changed)).await {
-        tracing::debug!(%error, "what is heard of nodes waits");
+
+    fn status(&self, node: &Node, manager: &Manager, standing: &Standing) -> Option<NodeStatus> {
+        let member = standing.of_node(node.id.as_str())?;
+        let since = self.learners.get(&member.raft_id);
+        if member.matched.is_none() && since.is_some_and(|at| at.elapsed() < FIRST_ANSWER_MAX) {
+            return None;
+        }
+        let silent = member.silent_millis.unwrap_or_default();
+        if node.id != manager.node_id() && silent >= MANAGER_SILENT_MS {
+            return Some(NodeStatus::Down);
+        }
+        // A new leader has heard from no one yet. A manager that is leaving reports itself down.
+        (member.matched.is_some() && node.seat.demotion.is_none()).then_some(NodeStatus::Ready)
     }
 }

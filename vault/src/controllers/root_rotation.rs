@@ -10,17 +10,14 @@ use std::time::Duration;
 use pki::public::KeyDigest;
 use pki::rotation::Step as RotationStep;
 use vault_core::command::{Action, Refusal};
-use vault_core::node::KeyPin;
 use vault_core::root::{Step, Told};
 use vault_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::own_certificate::{self, RenewError};
 use crate::manager::{CallError, Manager};
-use crate::os::clock;
 use crate::os::throttle::Throttle;
 use crate::raft::View;
-use crate::tls::Exceptions;
 
 /// After a failure, and between two looks at the nodes while a rotation goes on.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -54,7 +51,7 @@ impl Controller for RootRotation {
         leads: bool,
     ) -> Result<Next, FollowError> {
         let look = Throttle::begin();
-        except(manager, &view.state);
+        deny_old_roots(manager, &view.state);
         let is_quiet = is_quiet(manager, &view.state);
         let rest = look.end();
         if is_quiet {
@@ -62,7 +59,8 @@ impl Controller for RootRotation {
             // A renewal that was begun before may have brought the roots of before.
             return Ok(Next::Within(Duration::from_secs(5)));
         }
-        let followed = follow(manager, &view.state).await;
+        // A manager that replays its log passes through roots that were given up long ago.
+        let followed = follow(manager, &manager.read().await?.state).await;
         let driven = if leads { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
         Ok(Next::After(LOOK_EVERY))
@@ -73,18 +71,10 @@ impl Controller for RootRotation {
     }
 }
 
-/// What the records know better than certificates do, for every handshake from now on.
-fn except(manager: &Manager, state: &State) {
-    let Some(cluster) = state.cluster() else { return };
-    let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
-    let now_secs = clock::now().secs();
-    let own = state.node(manager.node_id());
-    let is_own_late = own.is_some_and(|own| own.certificate_end_secs < now_secs);
-    let late = state.late_keys(is_own_late || manager.is_lost(), now_secs);
-    manager.tls().except(Exceptions {
-        denied: cluster.roots.denied.iter().map(digest).collect(),
-        late: late.iter().map(digest).collect(),
-    });
+/// Rejects roots that were given up, in every handshake from now on.
+fn deny_old_roots(manager: &Manager, state: &State) {
+    let denied = state.cluster().into_iter().flat_map(|cluster| &cluster.roots.denied);
+    manager.tls().deny_roots(denied.map(|pin| KeyDigest::from_bytes(pin.0)).collect());
 }
 
 /// Whether nothing is to be done here.

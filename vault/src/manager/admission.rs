@@ -22,6 +22,7 @@ use vault_core::labels::Labels;
 use vault_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
 use vault_core::root::NodeTrust;
 use vault_core::seal::{Kind, Plaintext, seal};
+use vault_core::seat::Seat;
 use vault_core::time::Timestamp;
 use vault_core::token::{Standing, TokenDigest};
 use vault_core::versioned::Meta;
@@ -228,6 +229,7 @@ impl Manager {
             labels: Labels::default(),
             status: NodeStatus::Unknown,
             raft_id: None,
+            seat: Seat::default(),
             pins: vec![issued.pin],
             certificate: issued.certificate,
             certificate_end_secs: issued.end_secs,

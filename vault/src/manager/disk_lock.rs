@@ -22,6 +22,7 @@ use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
 use super::own_certificate::{self, RenewError};
+use super::peer_key::PeerKeyError;
 use super::{CallError, Locked, Manager, ValueError};
 use crate::os::entropy;
 use crate::os::error_chain::chain;
@@ -51,6 +52,8 @@ pub enum FollowError {
     File(#[from] FileError),
     #[error(transparent)]
     Keys(#[from] KeyChangeError),
+    #[error(transparent)]
+    PeerKey(#[from] PeerKeyError),
     #[error(transparent)]
     Value(#[from] ValueError),
     #[error(transparent)]
@@ -275,6 +278,7 @@ fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
 fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     let locking = manager.locking();
     manager.keys().write_again()?;
+    manager.reseal_peer_keys()?;
     let key = locking.disk_key.expose();
     let membership = locking.read(node::NAME, Membership::parse)?;
     let file = membership.to_file(key, entropy::random());

@@ -1,4 +1,5 @@
-//! The small files of a manager: its disk key, its keyring, its identity, its own record.
+//! The small files of a manager: its disk key, its keyring, its identity, its peer keys, its own
+//! record.
 
 use std::io;
 use std::path::Path;
@@ -17,6 +18,7 @@ use crate::storage::home;
 use crate::storage::identity;
 use crate::storage::keyring::{self, Keyring};
 use crate::storage::node::{self, Membership};
+use crate::storage::peer::{self, PeerKeys};
 use crate::tls::Credentials;
 
 /// All that a manager reads from its disk before it starts.
@@ -26,6 +28,7 @@ pub struct Files {
     pub keyring: Keyring,
     pub membership: Membership,
     pub credentials: Credentials,
+    pub peer: PeerKeys,
 }
 
 impl Files {
@@ -75,7 +78,9 @@ impl Files {
         let keyring = with_any(&disk_key, |key| Keyring::parse(key, &context, &ring))?;
         let own = read(identity::NAME)?;
         let credentials = with_any(&disk_key, |key| identity::parse(key, &own))?;
-        Ok(Self { folder, disk_key, keyring, membership, credentials })
+        let own = read(peer::NAME)?;
+        let peer = with_any(&disk_key, |key| PeerKeys::parse(key, &context, &own))?;
+        Ok(Self { folder, disk_key, keyring, membership, credentials, peer })
     }
 
     /// Writes them all.
@@ -87,6 +92,8 @@ impl Files {
         replace(folder, keyring::NAME, &ring)?;
         let own = identity::to_file(&self.credentials, key, entropy::random());
         replace(folder, identity::NAME, &own)?;
+        let own = self.peer.to_file(key, &self.membership.context(), entropy::random());
+        replace(folder, peer::NAME, &own)?;
         replace(folder, node::NAME, &self.membership.to_file(key, entropy::random()))
     }
 }

@@ -18,9 +18,11 @@ use vault_core::command::{Action, CreateCluster, Issued};
 use vault_core::feature::Level;
 use vault_core::id::{ClusterId, NodeId};
 use vault_core::labels::Labels;
-use vault_core::node::{Availability, Machine, Node, NodeStatus, Role};
+use vault_core::manager_list::ListedManager;
+use vault_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
 use vault_core::root::{NodeTrust, Roots};
 use vault_core::seal::{Kind, Plaintext, Sealed, seal};
+use vault_core::seat::Seat;
 use vault_core::settings::{Settings, SettingsChange};
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
@@ -38,6 +40,7 @@ use crate::storage::folder::Folder;
 use crate::storage::home;
 use crate::storage::keyring::Keyring;
 use crate::storage::node::Membership;
+use crate::storage::peer::PeerKeys;
 use crate::tls::Credentials;
 
 pub const DRAFT: &str = "cluster.new";
@@ -127,12 +130,14 @@ pub async fn init_cluster_in(
     let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
     root.cluster.configure(founding.settings.clone());
     let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
-    let files = Files { folder, disk_key, keyring, membership, credentials };
+    let peer = PeerKeys::generate()?;
+    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
     files.write()?;
-    let first = first_entry(root.cluster, membership, &founding, issued);
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
-    let founded = consensus.found(membership.node.as_str(), &founding.addr).await;
+    let founded = consensus.found(own_member(membership, &node)).await;
+    let first = CreateCluster { cluster: root.cluster, node };
     founded.map_err(ManagerError::from)?;
     consensus.lead().await.map_err(CallError::from)?;
     manager.act(Action::CreateCluster(Box::new(first))).await?;
@@ -234,17 +239,19 @@ fn unset() -> Meta {
     Meta { version_index: 0, created_at: Timestamp::default(), updated_at: Timestamp::default() }
 }
 
-fn first_entry(
-    cluster: Cluster,
-    membership: Membership,
-    founding: &Founding,
-    issued: Issued,
-) -> CreateCluster {
-    CreateCluster { cluster, node: own_node(membership, founding, issued) }
+/// Returns the entry in Raft's membership that matches this node's record.
+pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
+    let (addr, keys) = (node.addr.clone(), node.seat.keys());
+    ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
 }
 
 /// This node's record, as the only manager there is.
-pub(crate) fn own_node(membership: Membership, founding: &Founding, issued: Issued) -> Node {
+pub(crate) fn own_node(
+    membership: Membership,
+    founding: &Founding,
+    issued: Issued,
+    peer_key: KeyPin,
+) -> Node {
     Node {
         id: membership.node,
         meta: unset(),
@@ -257,6 +264,7 @@ pub(crate) fn own_node(membership: Membership, founding: &Founding, issued: Issu
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(membership.raft_id),
+        seat: Seat::with_key(peer_key),
         pins: vec![issued.pin],
         certificate: issued.certificate,
         certificate_end_secs: issued.end_secs,

@@ -25,7 +25,7 @@ use vault_core::state::State;
 use super::{CallError, Manager};
 use crate::os::entropy;
 use crate::os::throttle::Throttle;
-use crate::raft::{ProposeError, View};
+use crate::raft::{ProposeError, Standing, View};
 use crate::storage::worker::Peer;
 
 /// How long a node may take to hear the last of its tasks.
@@ -245,7 +245,7 @@ impl Sessions {
     }
 
     /// Tells those of whom something changed, and ends the sessions of nodes that went. Gives what is to be written.
-    fn look(&self, state: &State) -> Vec<(NodeId, NodeStatus)> {
+    fn look(&self, state: &State, standing: &Standing) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let (managers, roots) = (peers(state), trust_bundle(state));
         let mut leading = self.leading.lock();
@@ -262,8 +262,15 @@ impl Sessions {
             told.is_some_and(|told| live.tell(told))
         });
         leading.presence.keep(|id| state.node(id).is_some());
-        let workers = state.nodes().filter(|node| node.role == Role::Worker);
-        leading.presence.changes(workers.map(|node| (node.id, node.status)), now)
+        // Raft's heartbeats show whether members are up. A promoted node is not one at first.
+        let is_member = |node: &&Arc<Node>| {
+            node.role == Role::Manager && standing.of_node(node.id.as_str()).is_some()
+        };
+        let (members, others): (Vec<_>, Vec<_>) = state.nodes().partition(is_member);
+        for node in members {
+            leading.presence.see_member(node.id, now);
+        }
+        leading.presence.changes(others.into_iter().map(|node| (node.id, node.status)), now)
     }
 }
 
@@ -447,11 +454,12 @@ pub(crate) async fn keep_sessions(manager: Arc<Manager>) {
     loop {
         let view = views.borrow_and_update().clone();
         // Who has lost the others is no leader to nodes: they find the one that there is by now.
-        let has_office = !manager.consensus().standing().has_lost_quorum();
+        let standing = manager.consensus().standing();
+        let has_office = !standing.has_lost_quorum();
         let is_leader = *leads.borrow_and_update() && has_office;
         if is_leader && view.state.cluster().is_some() {
             let look = Throttle::begin();
-            let changed = manager.sessions().look(&view.state);
+            let changed = manager.sessions().look(&view.state, &standing);
             let rest = look.end();
             if report(&manager, changed).await.is_err() {
                 break;

@@ -7,9 +7,12 @@ use pki::csr::{Fresh, MakeError};
 use pki::identity::{Claim, IdentityError};
 use pki::key::KeyError;
 use pki::pem::{PemError, pem_to_der};
+use tokio::time::timeout;
+use vault_core::limits::WORKER_CALL_MAX;
 use vault_core::node::KeyPin;
 use zeroize::Zeroizing;
 
+use crate::client::peers;
 use crate::manager::{AdmitError, CallError, Manager};
 use crate::os::{entropy, simulation};
 use crate::storage::seal::FileError;
@@ -62,31 +65,38 @@ pub(crate) async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
         None => Arc::new(issue(manager).await?),
     };
     *unwritten = Some(Arc::clone(&credentials));
-    take_up(manager, credentials).await?;
+    write(manager, credentials).await?;
     *unwritten = None;
     Ok(())
-}
-
-/// What another manager issued for this one takes the place of what it has.
-pub(crate) async fn adopt(
-    manager: &Arc<Manager>,
-    credentials: Credentials,
-) -> Result<(), RenewError> {
-    let mut unwritten = manager.locking().renewing.lock().await;
-    *unwritten = None;
-    take_up(manager, Arc::new(credentials)).await
 }
 
 /// A new key, and the certificate that the record has for it from now on.
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
     let own = Fresh::draw(&entropy::source())?;
     let id = manager.node_id();
-    manager.renew(id, KeyPin(*in_use(manager)?.key.bytes()), own.request.as_bytes()).await?;
+    let proven = KeyPin(*in_use(manager)?.key.bytes());
+    match manager.renew(id, proven, own.request.as_bytes()).await {
+        Ok(_) => {}
+        Err(AdmitError::External(_)) if renew_through_peer(manager, &own, proven).await => {}
+        Err(error) => return Err(error.into()),
+    }
     let view = manager.read().await?;
     let chain = view.state.node(id).map(|node| node.certificate.clone()).unwrap_or_default();
     let key = Zeroizing::new(own.key.expose().to_vec());
     let roots = manager.tls().roots().to_string();
     Ok(Credentials { chain, key, roots })
+}
+
+/// Has a peer ask the external CA, which may reject this manager's own certificate if that has
+/// expired or is under an earlier root. Returns whether a certificate was issued.
+async fn renew_through_peer(manager: &Manager, own: &Fresh, proven: KeyPin) -> bool {
+    for peer in manager.peers() {
+        let call = peers::renew(manager.dialer(), peer.id.as_str(), &own.request, proven);
+        if matches!(timeout(2 * WORKER_CALL_MAX, call).await, Ok(Ok(()))) {
+            return true;
+        }
+    }
+    false
 }
 
 /// These roots are believed from now on, and no others: on the disk first. Connections that are there stay.
@@ -99,12 +109,6 @@ pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(),
     *unwritten = unwritten.as_deref().map(with_roots);
     let in_file = manager.locking().read_identity()?;
     write(manager, with_roots(&in_file)).await
-}
-
-async fn take_up(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {
-    write(manager, credentials).await?;
-    manager.dialer().renewed();
-    Ok(())
 }
 
 async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {

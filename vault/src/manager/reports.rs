@@ -8,19 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
-use pki::public::KeyDigest;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
-use vault_core::id::NodeId;
 use vault_core::limits::{LEADER_SILENT_MS, REPORT_KNOWN_FOR, REPORT_PATIENCE};
 
 use super::Manager;
-use crate::client::certificate::ANY_MANAGER;
 use crate::client::peers::{self, Report};
-use crate::raft::MemberStatus;
-use crate::storage::recovery_epoch;
-use crate::tls::{Lane, dial_once, first_contact};
+use crate::raft::Standing;
 
 /// Between two looks for a leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -29,10 +22,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Heard {
     Report(Report),
-    /// It answers, and says nothing: it is older, or one of the two does not believe the other.
+    /// It answers a probe, but does not accept this manager as a member.
     Refusal,
-    /// It belongs to a new cluster that was made of this one without this manager.
-    LeftBehind,
     Silence,
 }
 
@@ -43,8 +34,6 @@ pub(crate) type Answers = BTreeMap<String, Heard>;
 #[derive(Default)]
 pub(crate) struct Reports {
     newest: tokio::sync::Mutex<Option<(Instant, Arc<Answers>)>>,
-    /// Where somebody was met who went on without this manager.
-    left_behind_by: Mutex<Option<String>>,
     /// Whether it was waited for a leader in vain.
     is_leaderless: AtomicBool,
 }
@@ -59,38 +48,9 @@ impl Reports {
         {
             return Arc::clone(answers);
         }
-        let answers = Arc::new(ask_all(manager, REPORT_PATIENCE).await);
-        self.learn(manager, &answers);
+        let answers = Arc::new(ask_all(manager).await);
         *newest = Some((Instant::now(), Arc::clone(&answers)));
         answers
-    }
-
-    /// Where a manager is that went on without this one.
-    pub(crate) fn left_behind_by(&self) -> Option<String> {
-        self.left_behind_by.lock().clone()
-    }
-
-    /// Remembers who went on without this manager, also when nobody of them answers any more. Two clusters that both go on
-    /// are told of while they do.
-    fn learn(&self, manager: &Manager, answers: &Answers) {
-        let standing = manager.consensus().standing();
-        let newer = standing.members.into_iter().find(|member| {
-            answers.get(&member.node_id).is_some_and(|heard| *heard == Heard::LeftBehind)
-        });
-        let mut known = self.left_behind_by.lock();
-        let Some(newer) = newer else {
-            if standing.leader.is_some() {
-                *known = None;
-            }
-            return;
-        };
-        if known.as_ref() != Some(&newer.addr) {
-            tracing::error!(
-                addr = newer.addr,
-                "this cluster was recovered without this manager: see coffer status"
-            );
-        }
-        *known = Some(newer.addr);
     }
 
     /// Returns once somebody leads, or once nobody does for longer than an election takes. A manager that was just made is
@@ -117,67 +77,42 @@ impl Reports {
     }
 }
 
-/// Asks all of them at one time.
-pub(crate) async fn ask_all(manager: &Manager, patience: Duration) -> Answers {
-    let own = manager.node_id().to_string();
-    let standing = manager.consensus().standing();
-    let has_leader = standing.leader.is_some();
-    let others = standing.members.into_iter().filter(|member| member.node_id != own);
-    let asked = others.map(|member| async move {
-        let heard = timeout(patience, ask(manager, &member, has_leader)).await;
-        (member.node_id, heard.unwrap_or(Heard::Silence))
+/// Returns the leader's report, if the leader is another manager and has answered.
+pub(crate) fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&'a Report> {
+    let leader = &standing.leader_member()?.node_id;
+    match answers.get(leader)? {
+        // A leader that lost its majority names no leader, but still lists its followers.
+        Heard::Report(report) if !report.followers.is_empty() => Some(report),
+        Heard::Report(_) | Heard::Refusal | Heard::Silence => None,
+    }
+}
+
+/// Adds what only the leader knows: how far each member is, and when it last answered.
+pub(crate) fn with_leaders_report(mut standing: Standing, answers: &Answers) -> Standing {
+    let Some(leader) = leaders_report(&standing, answers) else { return standing };
+    standing.last_index = standing.last_index.max(leader.last_index);
+    for member in &mut standing.members {
+        if let Some(known) = leader.followers.get(&member.node_id) {
+            (member.matched, member.silent_millis) = (known.matched, known.silent_ms);
+        }
+    }
+    standing
+}
+
+/// Asks all peers concurrently.
+async fn ask_all(manager: &Manager) -> Answers {
+    let asked = manager.peers().into_iter().map(|peer| async move {
+        let heard = timeout(REPORT_PATIENCE, ask(manager, peer.id.as_str())).await;
+        (peer.id.to_string(), heard.unwrap_or(Heard::Silence))
     });
     join_all(asked).await.into_iter().collect()
 }
 
-async fn ask(manager: &Manager, member: &MemberStatus, has_leader: bool) -> Heard {
-    let (dialer, addr, node_id) = (manager.dialer(), &member.addr, &member.node_id);
-    let heard = peers::report(dialer.channel(addr, node_id, Lane::Calls)).await;
-    let heard = heard_of(heard, manager);
-    if heard != Heard::Silence || has_leader {
-        return heard;
+async fn ask(manager: &Manager, node_id: &str) -> Heard {
+    if let Ok(report) = peers::report(manager.dialer(), node_id).await {
+        return Heard::Report(report);
     }
-    let addr = dialer.place_of(node_id).unwrap_or_else(|| addr.clone());
-    // Without a leader Raft's connections trust nobody after a while. A report is believed by the keys of the records.
-    let view = manager.consensus().view();
-    let record = NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
-    let keys = record.map_or(&[][..], |node| node.pins.as_slice());
-    let keys = keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();
-    if let Ok(client) = manager.tls().client_of(keys)
-        && let Ok(channel) = dial_once(client, &addr, ANY_MANAGER).await
-    {
-        return heard_of(peers::report(channel).await, manager);
-    }
-    // After a recovery its place may be another node's: somebody who left, and joined again.
-    match dial_once(manager.tls().client(), &addr, ANY_MANAGER).await {
-        Ok(channel) => match heard_of(peers::report(channel).await, manager) {
-            Heard::LeftBehind => Heard::LeftBehind,
-            // Somebody answers, but not the one that was meant.
-            Heard::Report(_) | Heard::Refusal | Heard::Silence => Heard::Silence,
-        },
-        // The cluster may have another root by now, of which this manager never heard.
-        Err(_) if is_there(&addr).await => Heard::Refusal,
-        Err(_) => Heard::Silence,
-    }
-}
-
-/// Whether anybody answers there, believed or not.
-async fn is_there(addr: &str) -> bool {
-    let Ok(client) = first_contact() else { return false };
-    dial_once(client, addr, ANY_MANAGER).await.is_ok()
-}
-
-fn heard_of(answer: Result<Report, Status>, manager: &Manager) -> Heard {
-    match answer {
-        Ok(report) => Heard::Report(report),
-        Err(status) if recovery_epoch::is_later(status.metadata(), manager.membership()) => {
-            Heard::LeftBehind
-        }
-        Err(status) => match status.code() {
-            Code::PermissionDenied | Code::Unimplemented | Code::FailedPrecondition => {
-                Heard::Refusal
-            }
-            _ => Heard::Silence,
-        },
-    }
+    // It may have removed this manager, or belong to a cluster that was forced since.
+    let replies = manager.probe_all(manager.dialer().address_of(node_id), REPORT_PATIENCE).await;
+    if replies.is_empty() { Heard::Silence } else { Heard::Refusal }
 }

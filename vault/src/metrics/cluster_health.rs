@@ -11,13 +11,15 @@ use vault_core::health::{Facts, ManagerFacts, Warning};
 use vault_core::id::NodeId;
 use vault_core::limits::HEALTH_READ_TIMEOUT;
 use vault_core::node::{Node, NodeStatus};
+use vault_core::roster::Roster;
 use vault_core::schedule::{ServiceTroubles, troubles};
 use vault_core::state::State;
 
 use crate::client::peers::Report;
 use crate::manager::Manager;
 use crate::manager::admission::certificate_lifetime_secs;
-use crate::manager::reports::{Answers, Heard};
+use crate::manager::reports::{Answers, Heard, leaders_report, with_leaders_report};
+use crate::manager::roster::roster;
 use crate::os::clock;
 use crate::os::disk_space::RESERVE_BYTES;
 use crate::raft::{Standing, View};
@@ -68,18 +70,11 @@ impl ClusterHealth {
             (member.matched, member.silent_millis) = (Some(standing.last_index), Some(0));
         }
         let leader = leaders_report(&standing, answers);
-        let last_index = leader.map_or(0, |leader| leader.last_index).max(standing.last_index);
-        for member in &mut standing.members {
-            if let Some(known) = leader.and_then(|one| one.followers.get(&member.node_id)) {
-                (member.matched, member.silent_millis) = (known.matched, known.silent_ms);
-            }
-            if answers.get(&member.node_id) == Some(&Heard::LeftBehind) {
-                // It answers, and hears no leader of this cluster any more.
-                member.silent_millis = None;
-            }
-        }
+        let is_informed = standing.is_leader || leader.is_some();
         let has_leader = has_leader(&standing, leader, has_read);
+        let mut standing = with_leaders_report(standing, answers);
         standing.leader = standing.leader.filter(|_| has_leader);
+        let last_index = standing.last_index;
         let managers = managers(manager, &view, &standing);
         let state = &view.state;
         let is_missing = |one: &&Seen| answers.get(&one.node_id) == Some(&Heard::Silence);
@@ -90,7 +85,12 @@ impl ClusterHealth {
             has_leader,
             has_failed_read: has_read == Some(false),
             missing: missing.map(|one| one.facts.hostname.clone()).collect(),
-            left_behind_by: manager.reports().left_behind_by(),
+            exclusion: manager.probes().exclusion(),
+            roster: if has_leader && is_informed {
+                roster(&standing, state)
+            } else {
+                Roster::default()
+            },
             last_index,
             managers: managers
                 .iter()
@@ -169,20 +169,10 @@ fn silent_engines(state: &State) -> Vec<String> {
     silent().map(name).collect()
 }
 
-/// What the leader says of the others, if it is another manager.
-fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&'a Report> {
-    let leader = &standing.leader_member()?.node_id;
-    match answers.get(leader)? {
-        // A leader that lost its majority names no leader, but still lists its followers.
-        Heard::Report(report) if !report.followers.is_empty() => Some(report),
-        Heard::Report(_) | Heard::Refusal | Heard::LeftBehind | Heard::Silence => None,
-    }
-}
-
 fn told(answers: &Answers) -> Vec<Warning> {
     let reports = answers.values().filter_map(|heard| match heard {
         Heard::Report(report) => Some(&report.warnings),
-        Heard::Refusal | Heard::LeftBehind | Heard::Silence => None,
+        Heard::Refusal | Heard::Silence => None,
     });
     reports.flatten().cloned().collect()
 }

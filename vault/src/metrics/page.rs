@@ -131,8 +131,8 @@ fn consensus(text: &mut Text, picture: &ClusterHealth) {
         ),
         (
             "coffer_left_behind",
-            "Whether the other managers went on without this one, in a new cluster.",
-            truth(facts.left_behind_by.is_some()),
+            "Whether the other managers removed this one, or forced a new cluster without it.",
+            truth(facts.exclusion.is_some()),
         ),
         (
             "coffer_raft_last_index",

@@ -1,14 +1,19 @@
 //! Forcing a new cluster out of what this manager holds. First the other managers are asked: whoever went on without this one
 //! has a cluster with this ID already, and must not get a second one beside it.
 
-use vault_core::limits::FORCE_PATIENCE;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use vault_core::peer_set::{Exclusion, ProbeReply, exclusion};
 use vault_core::time::Timestamp;
 
 use super::{CallError, Daemon};
-use crate::manager::reports::{Heard, ask_all};
 use crate::manager::{Manager, ManagerError};
-use crate::raft::View;
 use crate::recovery;
+
+/// How long a peer may keep reporting a leader that has just been lost.
+const STALE_LEADER_MAX: Duration = Duration::from_secs(5);
+const PROBE_EVERY: Duration = Duration::from_millis(500);
 
 /// Why no new cluster was forced.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +27,16 @@ pub enum ForceError {
          Here: coffer swarm leave --force, then join it. If what this manager holds is to be kept instead, end cofferd on {host} first"
     )]
     LeftBehind { host: String, addr: String },
+    #[error(
+        "this manager was removed from the cluster, according to {host} at {addr}. Forcing would create a second cluster with the same ID. \
+         Here: coffer swarm leave --force, then join again. If what this manager holds must be kept instead, stop cofferd on the other managers first"
+    )]
+    Removed { host: String, addr: String },
+    #[error(
+        "the cluster is not lost: {host} at {addr} has a leader. Forcing would create a second cluster with the same ID. \
+         To remove managers, use coffer node demote. If only this manager must be kept, stop cofferd on the others first"
+    )]
+    HasLeader { host: String, addr: String },
     #[error("cannot listen on the node port again")]
     Port(#[source] std::io::Error),
     #[error(transparent)]
@@ -45,41 +60,30 @@ pub struct Asked {
     pub hostname: String,
     pub addr: String,
     pub answers: bool,
-    /// Whether it follows a leader, or leads.
-    pub has_leader: bool,
-    /// Whether it answers, and says nothing to this manager.
+    /// Whether a manager of this cluster answers at its address with a key that is not known here.
     pub is_stranger: bool,
 }
 
 impl Daemon {
-    /// Says what a new cluster would be made of, and who else is there. Refused if others made one.
+    /// Describes what a new cluster would be made of, and which peers answer. Refuses if a peer has
+    /// a leader, belongs to a later recovery, or reports that this manager was removed.
     pub async fn prospect(&self) -> Result<Prospect, ForceError> {
         let manager = self.remaining()?;
-        let heard = ask_all(&manager, FORCE_PATIENCE).await;
+        let replies = require_lost(&manager).await?;
         let (view, standing) = (manager.consensus().view(), manager.consensus().standing());
-        let own = manager.node_id().to_string();
-        let mut others = Vec::new();
-        for member in standing.members.into_iter().filter(|member| member.node_id != own) {
-            let hostname = hostname(&view, &member.node_id);
-            let heard = heard.get(&member.node_id).unwrap_or(&Heard::Silence);
-            let has_leader = match heard {
-                Heard::LeftBehind => {
-                    return Err(ForceError::LeftBehind { host: hostname, addr: member.addr });
-                }
-                Heard::Report(report) => !report.leader_id.is_empty(),
-                Heard::Refusal | Heard::Silence => false,
-            };
-            others.push(Asked {
-                node_id: member.node_id,
-                hostname,
-                addr: member.addr,
-                answers: *heard != Heard::Silence,
-                has_leader,
-                is_stranger: *heard == Heard::Refusal,
-            });
+        if view.state.node(manager.node_id()).is_none() {
+            return Err(ForceError::NotInACluster);
         }
+        let others = manager.peers().into_iter().map(|peer| {
+            let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
+            let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
+            let is_stranger = !is_known && replies.iter().any(|reply| reply.addr == addr);
+            let hostname = view.state.node(peer.id).map(|node| node.hostname.clone());
+            let (node_id, hostname) = (peer.id.to_string(), hostname.unwrap_or_default());
+            Asked { node_id, hostname, addr, answers: is_known || is_stranger, is_stranger }
+        });
         let (term, last_index) = (standing.term, standing.last_index);
-        Ok(Prospect { term, last_index, at: view.state.clock(), others })
+        Ok(Prospect { term, last_index, at: view.state.clock(), others: others.collect() })
     }
 
     /// Makes a cluster of what this manager holds. Without it the old one goes on as it was.
@@ -120,7 +124,31 @@ impl Daemon {
     }
 }
 
-fn hostname(view: &View, node_id: &str) -> String {
-    let known = view.state.nodes().find(|node| node.id.as_str() == node_id);
-    known.map_or_else(|| node_id.to_owned(), |node| node.hostname.clone())
+/// Probes the peers, and returns their replies if none shows that the cluster continues.
+async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> {
+    let deadline = Instant::now() + STALE_LEADER_MAX;
+    loop {
+        let replies = manager.probe_peers().await;
+        match exclusion(&replies) {
+            Some(Exclusion::Superseded(addr)) => {
+                return Err(ForceError::LeftBehind { host: host_at(manager, &addr), addr });
+            }
+            Some(Exclusion::Removed(addr)) => {
+                return Err(ForceError::Removed { host: host_at(manager, &addr), addr });
+            }
+            None => {}
+        }
+        let Some(led) = replies.iter().find(|reply| reply.has_leader) else { return Ok(replies) };
+        if Instant::now() >= deadline {
+            let addr = led.addr.clone();
+            return Err(ForceError::HasLeader { host: host_at(manager, &addr), addr });
+        }
+        sleep(PROBE_EVERY).await;
+    }
+}
+
+fn host_at(manager: &Manager, addr: &str) -> String {
+    let state = manager.consensus().view().state;
+    let node = state.managers().find(|node| node.addr == addr);
+    node.map_or("the manager", |node| node.name()).to_owned()
 }

@@ -30,8 +30,8 @@ use zeroize::Zeroizing;
 use crate::agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
 use crate::client;
 use crate::client::certificate::ANY_MANAGER;
-use crate::manager::manager_poll::{Asker, patience};
-use crate::manager::node_sessions;
+use crate::manager::manager_poll::Asker;
+use crate::manager::own_certificate::RenewError;
 use crate::manager::{self, CLUSTER, DRAFT, Files, Limits, Manager, ManagerError};
 use crate::os::{clock, entropy};
 use crate::storage::diskkey::DiskKey;
@@ -40,8 +40,8 @@ use crate::storage::home;
 use crate::storage::keyring::Keyring;
 use crate::storage::managers;
 use crate::storage::node::Membership;
+use crate::storage::peer::PeerKeys;
 use crate::storage::worker::Peer;
-use crate::tls::trusted_managers::Trust;
 use crate::tls::{self, Credentials, Tls, TlsError, dial_once, dial_shown};
 
 /// A worker has no number in Raft; managers' begin with 1.
@@ -95,11 +95,15 @@ pub enum JoinError {
     #[error(transparent)]
     Request(#[from] MakeError),
     #[error(transparent)]
+    Key(#[from] pki::key::KeyError),
+    #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("no memory for keys")]
     Memory(#[from] GuardError),
     #[error("cannot write the cluster's files")]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Identity(#[from] RenewError),
     #[error(transparent)]
     Worker(#[from] WorkerError),
     #[error(transparent)]
@@ -163,8 +167,8 @@ pub async fn join_in(
     let (node, cluster) = (NodeId::parse(&claim.node)?, ClusterId::parse(&claim.cluster)?);
     let channel = contact.dial(addr, &credentials, cluster).await?;
     if claim.role == Role::Manager {
-        let joined = take_part(folder, node, credentials, channel, &joining.place).await?;
-        return Ok(Joined::Manager(Box::new(joined.start(limits).await?)));
+        let files = take_part(folder, node, credentials, channel, &joining.place).await?;
+        return Ok(Joined::Manager(Box::new(Manager::start(files, limits).await?)));
     }
     let managers = list_managers(channel).await?;
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
@@ -196,7 +200,7 @@ pub(crate) async fn promoted(
             break;
         }
     }
-    let manager = tried?.start(limits).await?;
+    let manager = Manager::start(tried?, limits).await?;
     settle(state_dir)?;
     Ok(manager)
 }
@@ -210,18 +214,31 @@ pub(crate) fn demoted(
     manager::remove_draft(state_dir)?;
     let folder = home::at(state_dir).root()?.folder(DRAFT)?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
-    let (view, id) = (manager.consensus().view(), manager.node_id());
-    let own = view.state.node(id).map_or_else(String::new, |node| node.addr.clone());
-    let managers = node_sessions::peers(&view.state);
-    let others = managers.iter().filter(|peer| peer.node_id != id.as_str());
-    let known = Known { own, managers: others.cloned().collect() };
+    let managers = other_managers(manager);
+    let known = Known { own: manager.announced_address(), managers: worker::peers(&managers) };
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let managers = view.state.managers().filter(|node| node.id != id);
-    let managers: Vec<_> = managers.filter_map(|node| ListedManager::of(node)).collect();
     let remembered = Remembered { electors: managers.clone(), managers };
     let files = WorkerFiles { folder, disk_key, membership, credentials, known, remembered };
     files.write()?;
     Ok(files)
+}
+
+/// Returns the other managers with their node keys, and the addresses at which they are dialed.
+fn other_managers(manager: &Manager) -> Vec<ListedManager> {
+    let (state, own) = (manager.consensus().view().state, manager.node_id());
+    // Until its own record has arrived, the records are older than the list that it joined with.
+    let mut managers = if state.index() >= manager.membership().raft_id {
+        state.managers().filter_map(|node| ListedManager::of(node)).collect()
+    } else {
+        manager.locking().read_managers(&manager.membership().context())
+    };
+    managers.retain(|other| other.id != own);
+    for other in &mut managers {
+        if let Some(addr) = manager.dialer().address_of(other.id.as_str()) {
+            other.addr = addr;
+        }
+    }
+    managers
 }
 
 /// The new folder takes the place of the one before, in one step: after a crash this node is one or the other.
@@ -231,20 +248,6 @@ pub(crate) fn settle(state_dir: &Path) -> io::Result<()> {
     manager::remove_draft(state_dir)
 }
 
-/// A manager's files, and whom it believes until it has the log.
-struct NewManager {
-    files: Files,
-    managers: Vec<ListedManager>,
-}
-
-impl NewManager {
-    async fn start(self, limits: Limits) -> Result<Manager, ManagerError> {
-        let manager = Manager::start(self.files, limits).await?;
-        manager.consensus().trusted().set(Trust::Told(self.managers.into()));
-        Ok(manager)
-    }
-}
-
 /// Asks for a place among the managers and for the data keys, and writes all that a manager has.
 async fn take_part(
     folder: Arc<dyn Folder>,
@@ -252,34 +255,34 @@ async fn take_part(
     credentials: Credentials,
     channel: Channel,
     place: &ManagerPlace,
-) -> Result<NewManager, JoinError> {
-    let admitted = client::peers::admit(channel.clone(), place).await?;
-    let managers = list_managers(channel.clone()).await?;
-    let keys = client::peers::keyring_over(channel.clone()).await?;
-    let locked = client::ca::unlock_key(channel).await?;
-    let keyring = Keyring::from_keys(&keys)?.ok_or(JoinError::Answer("no data keys"))?;
+) -> Result<Files, JoinError> {
+    let peer = PeerKeys::generate()?;
+    let admitted = client::peers::admit(channel.clone(), place, peer.current.pin()).await?;
+    let managers = list_managers(channel).await?;
+    let keyring = Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::Answer("no data keys"))?;
+    let peer = PeerKeys { joined: admitted.membership, ..peer };
     let membership = Membership {
         cluster: admitted.cluster,
         node,
         raft_id: admitted.raft_id,
         recovery_epoch: admitted.recovery_epoch,
     };
-    let disk_key = match locked {
+    let disk_key = match admitted.locked {
         Some(locked) => DiskKey::locked(entropy::fill, &locked.key, locked.version)?,
         None => DiskKey::filled(entropy::fill)?,
     };
-    let known = Remembered { managers: managers.clone(), electors: Vec::new() };
+    let known = Remembered { managers, electors: Vec::new() };
     let context = membership.context();
     let known = managers::to_file(&known, disk_key.expose(), &context, entropy::random());
     replace(folder.as_ref(), managers::NAME, &known)?;
-    let files = Files { folder, disk_key, keyring, membership, credentials };
+    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
     files.write()?;
-    Ok(NewManager { files, managers })
+    Ok(files)
 }
 
 /// Whom this node believes from now on, by the word of the manager that let it in.
 async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError> {
-    match client::peers::list(channel, &[]).await {
+    match client::peers::list(channel).await {
         Ok((_, managers)) => Ok(managers),
         Err(status) if status.code() == Code::Unimplemented => Err(JoinError::OldManager),
         Err(status) => Err(status.into()),
@@ -352,7 +355,7 @@ impl Contact {
 
     /// The manager's key: the one that it showed first, or a newer one that the first vouches for.
     async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
-        let asker = Asker { tls, cluster, patience: patience(0), rollovers: Vec::new() };
+        let asker = Asker { tls, cluster };
         let newer = asker.ask(addr.to_owned()).await.ok().filter(|answer| {
             let (node, shown) = ((cluster.as_str(), self.node.as_str()), answer.shown.claim.key);
             rollover::follow(&[self.key], &answer.rollovers, node, shown)

@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vault_core::command::{Action, NodeUpdate};
+use vault_core::limits::REPORT_PATIENCE;
 use vault_core::node::{NodeStatus, Role};
+use vault_core::peer_set::ProbeReply;
+use vault_core::roster::{Obstacle, has_majority};
 
+use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};
 use crate::agent::worker::Word;
 use crate::manager::{self, CLUSTER, DRAFT, Manager};
-use crate::raft::MemberStatus;
 use crate::storage::home;
 
-/// How long a manager tries to be taken out by the others before it just goes.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How long a manager looks for a leader before it leaves without the others' knowledge.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why this node does not leave. The texts are Swarm's.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +37,10 @@ pub enum LeaveError {
         "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."
     )]
     Locked,
+    #[error(
+        "this manager has not left, because the others still need its vote: {0}. Its demotion continues in the background; leave again once it is a worker"
+    )]
+    StillNeeded(Obstacle),
     #[error("only root may take a manager out of its cluster. Repeat this as root")]
     RootOnly,
     #[error("cannot delete the cluster's files")]
@@ -42,7 +49,8 @@ pub enum LeaveError {
 
 impl Daemon {
     /// Leaves the cluster. Whoever owns the daemon may have a manager do so, and others a worker.
-    pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<(), LeaveError> {
+    /// Returns `false` if the other managers could not be reached, and so still count this one.
+    pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<bool, LeaveError> {
         let _alone = self.founding.lock().await;
         // Judged now: while this waited, the node may have become a manager.
         if !is_owner && matches!(self.manager(), Ok(_) | Err(CallError::Locked)) {
@@ -52,23 +60,24 @@ impl Daemon {
             Ok(manager) => manager,
             Err(CallError::Worker) => {
                 self.stop_working(Word::Leave).await;
-                return self.forget_cluster();
+                return self.forget_cluster().map(|()| true);
             }
-            Err(CallError::Locked) if is_forced => return self.forget_cluster(),
+            Err(CallError::Locked) if is_forced => return self.forget_cluster().map(|()| false),
             Err(CallError::Locked) => return Err(LeaveError::Locked),
             Err(_) => return Err(LeaveError::NotInACluster),
         };
         if !is_forced {
-            return Err(refusal(&manager));
+            return Err(refusal(&manager).await);
         }
-        if !manager.consensus().is_alone() && timeout(PATIENCE, go(&manager)).await.is_err() {
+        let is_removed = Box::pin(step_down(&manager)).await?;
+        if !is_removed {
             tracing::warn!(
                 "the other managers could not remove this one: run coffer node demote there, then coffer node rm"
             );
         }
         drop(manager);
         self.wind_down().await;
-        self.forget_cluster()
+        self.forget_cluster().map(|()| is_removed)
     }
 
     fn forget_cluster(&self) -> Result<(), LeaveError> {
@@ -94,16 +103,16 @@ impl Daemon {
     }
 }
 
-fn refusal(manager: &Manager) -> LeaveError {
-    let view = manager.consensus().view();
-    let managers = view.state.managers().count();
-    if managers < 2 {
+async fn refusal(manager: &Manager) -> LeaveError {
+    let (own, mut others) = (manager.node_id(), manager.voters());
+    let managers = others.len();
+    others.retain(|id| *id != own);
+    if others.is_empty() && managers > 0 {
         return LeaveError::LastManager;
     }
-    let own = manager.node_id();
-    let others = view.state.managers().filter(|node| node.id != own);
-    let answering = others.filter(|node| node.status == NodeStatus::Ready).count();
-    let consequence = if view.state.may_lose(own) {
+    let is_enough = |count| has_majority(count, others.len());
+    let answering = manager.answering(&others, is_enough).await.len();
+    let consequence = if is_enough(answering) {
         String::new()
     } else {
         format!(
@@ -113,36 +122,43 @@ fn refusal(manager: &Manager) -> LeaveError {
     LeaveError::Manager { consequence }
 }
 
-/// Returns once this manager is none of the managers any more.
-async fn go(manager: &Manager) {
-    let own = manager.node_id();
-    let consensus = manager.consensus();
-    loop {
-        if consensus.standing().is_leader && !consensus.hand_over().await {
-            sleep(LOOK_EVERY).await;
-            continue;
-        }
-        let update = NodeUpdate {
-            id: own,
-            expected: None,
-            role: Some(Role::Worker),
-            availability: None,
-            labels: None,
-        };
-        match manager.act(Action::UpdateNode(update)).await {
-            Ok(_) => break,
-            Err(error) => {
-                tracing::debug!(%error, "leaving waits");
-                sleep(LOOK_EVERY).await;
-            }
-        }
+/// Has this manager removed from Raft, and returns whether that was confirmed. Fails rather than
+/// take the majority away from a cluster that works.
+async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
+    if manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
+        return Ok(true);
     }
-    // The end of the change is not told to those who are out of it. Once its start is on the disk here, the
-    // others need nothing more from this manager.
-    let stays = |one: &MemberStatus| one.is_voter && !one.is_going;
-    while consensus.standing().of_node(own.as_str()).is_some_and(stays) {
-        sleep(LOOK_EVERY).await;
+    let is_requested = tokio::select! {
+        requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => requested.is_ok(),
+        () = excluded(manager) => return Ok(true),
+    };
+    if !is_requested && manager.consensus().standing().leader.is_none() {
+        return Ok(false);
     }
-    // The leader hears of it by the answer that is on its way.
-    sleep(LOOK_EVERY).await;
+    if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {
+        return Ok(true);
+    }
+    let obstacle = manager.role_obstacle(manager.node_id()).await;
+    Err(LeaveError::StillNeeded(obstacle.unwrap_or(Obstacle::Committing)))
+}
+
+async fn request_demotion(manager: &Manager) {
+    let (id, role) = (manager.node_id(), Some(Role::Worker));
+    let update = NodeUpdate { id, expected: None, role, availability: None, labels: None };
+    while let Err(error) = manager.act(Action::UpdateNode(update.clone())).await {
+        tracing::debug!(%error, "cannot request this manager's demotion yet");
+        sleep(CHECK_EVERY).await;
+    }
+    // If the demotion overtakes this, the node counts as down once it has missed its heartbeats.
+    let down = manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)]));
+    timeout(REPORT_PATIENCE, down).await.ok();
+}
+
+/// Returns once a peer reports that the cluster continues without this manager. The membership
+/// that removes a manager is not replicated to it, so it has to ask.
+async fn excluded(manager: &Manager) {
+    let is_out = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
+    while !manager.probe_peers().await.iter().any(is_out) {
+        sleep(CHECK_EVERY).await;
+    }
 }

@@ -1,15 +1,13 @@
 //! What an operator does to nodes.
 
-use std::time::Duration;
-
-use tokio::time::{sleep, timeout};
 use vault_core::command::{Action, NodeUpdate, Refusal};
-use vault_core::id::NodeId;
 use vault_core::labels::Labels;
 use vault_core::node::{Availability, Node, Role};
+use vault_core::seat::Demotion;
 
+use super::roles::RoleChange;
 use super::{CallError, Daemon};
-use crate::manager::{self, Changed, Manager, RequestContext};
+use crate::manager::{self, Changed, RequestContext};
 
 /// What changes about a node.
 #[derive(Clone, Debug, Default)]
@@ -21,14 +19,11 @@ pub struct NodeChange {
     pub expected: Option<u64>,
 }
 
-/// How long somebody who demoted a manager waits for it to be out of Raft, and how often it is looked at.
-const OUT_PATIENCE: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Another change of the same node came in between so often.
 const TRIES: usize = 10;
 
 impl Daemon {
-    /// Changes a node.
+    /// Changes a node. A change of its role returns once Raft agrees.
     pub async fn update_node(
         &self,
         context: RequestContext,
@@ -39,25 +34,53 @@ impl Daemon {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(manager::CallError::from)?;
             let update = Action::UpdateNode(update(node, &change)?);
-            let is_demotion = node.role == Role::Manager && change.role == Some(Role::Worker);
-            // Before this manager gives up its office for it.
-            manager.judge(&context, &update).await?;
-            if is_demotion && node.id == manager.node_id() && view.state.may_lose(node.id) {
-                // Whoever is to go does not lead while it is taken out.
-                manager.consensus().hand_over().await;
-            }
+            let (id, name, raft_id) = (node.id, node.name().to_owned(), node.raft_id);
+            let awaited = |role, index| RoleChange { id, name, index, raft_id, role };
             let may_try = change.expected.is_none() && context.request.is_none() && tries_left > 0;
+            manager.judge(&context, &update).await?;
+            match (change.role, node.seat.demotion) {
+                (Some(Role::Worker), None) => {
+                    let guarded = manager.require_quorum_without(id).await;
+                    guarded.map_err(manager::CallError::from)?;
+                }
+                (Some(Role::Manager), Some(Demotion::Started)) if may_try => {
+                    drop(manager);
+                    self.await_role(awaited(Role::Worker, view.state.index())).await?;
+                    continue;
+                }
+                _ => {}
+            }
             let changed = match manager.act_for(context.clone(), update).await {
-                Err(manager::CallError::Refused(Refusal::OutOfSequence)) if may_try => continue,
+                Err(manager::CallError::Refused(
+                    Refusal::OutOfSequence | Refusal::DemotionUnderWay { .. },
+                )) if may_try => continue,
                 changed => changed?,
             };
-            // What a former manager knows is made worthless by the leader, once it is out of Raft.
-            if is_demotion {
-                wait_until_out(&manager, node.id).await;
+            drop((manager, view));
+            if let Some(role) = change.role {
+                self.await_role(awaited(role, changed.index)).await?;
             }
             return Ok(changed);
         }
         Err(manager::CallError::Refused(Refusal::OutOfSequence).into())
+    }
+
+    /// Demotes the voters that do not answer, and returns their names. A peer key cannot change
+    /// while a voter is down, so they would keep stolen copies of the others' keys valid.
+    pub async fn demote_silent_voters(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Vec<String>, CallError> {
+        let (manager, view) = self.view().await?;
+        let voters = manager.voters();
+        let answering = manager.answering(&voters, |count| count == voters.len()).await;
+        let mut names = Vec::new();
+        for id in voters.iter().filter(|id| !answering.contains(id)) {
+            let change = NodeChange { role: Some(Role::Worker), ..NodeChange::default() };
+            self.update_node(context.clone(), id.as_str(), change).await?;
+            names.extend(view.state.node(*id).map(|node| node.name().to_owned()));
+        }
+        Ok(names)
     }
 
     /// Removes a node for good.
@@ -70,31 +93,8 @@ impl Daemon {
         let (manager, view) = self.view().await?;
         let found = view.state.find_node(reference);
         let id = found.map_err(manager::CallError::from)?.id;
-        let changed = manager.act_for(context, Action::RemoveNode(id, is_forced)).await?;
-        manager.dialer().keep(|node_id| NodeId::parse(node_id).is_ok_and(|other| other != id));
-        Ok(changed)
+        Ok(manager.act_for(context, Action::RemoveNode(id, is_forced)).await?)
     }
-}
-
-/// A demoted manager still has its vote for a moment, and nobody elects it: were the leader lost just then, and the
-/// newest entry on the demoted one alone, nobody could be elected. So whoever demoted it hears of it once it is out.
-async fn wait_until_out(manager: &Manager, id: NodeId) {
-    if id == manager.node_id() {
-        // Nobody tells it that it is out.
-        return;
-    }
-    let id = id.to_string();
-    let votes = || {
-        let members = manager.consensus().standing().members;
-        members.iter().any(|member| member.node_id == id && member.is_voter)
-    };
-    let out = async {
-        while votes() {
-            sleep(LOOK_EVERY).await;
-        }
-    };
-    // Past that it goes on by itself.
-    timeout(OUT_PATIENCE, out).await.ok();
 }
 
 fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, manager::CallError> {

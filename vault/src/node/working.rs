@@ -14,9 +14,8 @@ use crate::agent::Seat;
 use crate::agent::worker::{
     Ended, Said, Word, Worker, keep_certificate, keep_managers, keep_session,
 };
-use crate::controllers::reenrollment;
+use crate::controllers::peer_watch;
 use crate::manager::Manager;
-use crate::tls::Credentials;
 
 /// After a promotion that did not come about.
 const RETRY: Duration = Duration::from_secs(1);
@@ -65,7 +64,10 @@ impl Daemon {
     async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
         // Whoever founds, leaves or unlocks goes first, and may wait for this very task.
         let Ok(_alone) = self.founding.try_lock() else { return Err(InitError::Exists) };
-        let (port, addr) = self.node_port(&worker.known().own).await?;
+        // The flag is newer than the address that the node joined with.
+        let joined_at =
+            if self.config.advertise.is_some() { String::new() } else { worker.known().own };
+        let (port, addr) = self.node_port(&joined_at).await?;
         let limits = self.config.limits.clone();
         let place = self.own_place(addr);
         let manager = join::promoted(&self.config.state_dir, worker, &place, limits).await?;
@@ -77,17 +79,14 @@ impl Daemon {
         Ok(())
     }
 
-    /// The record says worker: what this node has as a manager goes, and it goes on as a worker.
-    async fn become_worker(
-        &self,
-        manager: Arc<Manager>,
-        credentials: Credentials,
-    ) -> Result<(), InitError> {
+    /// Erases this manager's copy of the store, and continues as a worker.
+    async fn become_worker(&self, demoted: &Weak<Manager>) -> Result<(), InitError> {
         let _alone = self.founding.lock().await;
         // Meanwhile this node may have left, or be another cluster's.
-        if !self.manager().is_ok_and(|now| Arc::ptr_eq(&now, &manager)) {
-            return Ok(());
-        }
+        let manager = self.manager().ok().filter(|now| Arc::downgrade(now).ptr_eq(demoted));
+        let Some(manager) = manager else { return Ok(()) };
+        // The worker replaces this certificate as soon as it has a session.
+        let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
         let files = join::demoted(&self.config.state_dir, &manager, credentials)?;
         let node = manager.node_id();
         // Its files are let go of once nobody has it.
@@ -124,14 +123,18 @@ pub(super) fn manage(
     Box::pin(stay(daemon, manager))
 }
 
-async fn stay(daemon: Weak<Daemon>, mut manager: Arc<Manager>) {
-    while let Some(credentials) = reenrollment::keep_place(&manager).await {
-        let Some(daemon) = daemon.upgrade() else { return };
-        let Err(error) = daemon.become_worker(manager, credentials).await else { return };
+async fn stay(daemon: Weak<Daemon>, manager: Arc<Manager>) {
+    if !peer_watch::until_removed(&manager).await {
+        return;
+    }
+    // The manager's files are closed only when nothing holds it.
+    let demoted = Arc::downgrade(&manager);
+    drop(manager);
+    while let Some(daemon) = daemon.upgrade()
+        && let Err(error) = daemon.become_worker(&demoted).await
+    {
         let error = crate::os::error_chain::chain(&error);
-        tracing::warn!(error, "this manager could not be demoted yet; retrying");
-        let Ok(still) = daemon.manager() else { return };
-        manager = still;
+        tracing::warn!(error, "this manager could not become a worker yet; retrying");
         drop(daemon);
         sleep(RETRY).await;
     }

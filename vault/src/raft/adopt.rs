@@ -1,15 +1,15 @@
 //! Views outside of consensus: as records, put back together, and made the start of a cluster of one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use vault_core::id::ClusterId;
+use vault_core::manager_list::ListedManager;
 use vault_core::seal::DataKey;
 
 use super::CodecError;
 use super::machine::{Reading, View, push_records, write_snapshot};
-use super::types::{Member, Membership, StoredMembership};
+use super::types::{StoredMembership, sole_voter};
 use crate::storage::folder::Folder;
 
 /// Records that are no whole view.
@@ -57,12 +57,8 @@ impl View {
 /// that was ever used; the index behind the view's is none, since no manager is made by a leader's first
 /// entry.
 #[must_use]
-pub fn adopt(view: View, raft_id: u64, node_id: &str, addr: &str) -> View {
-    let member = Member { node_id: node_id.to_owned(), addr: addr.to_owned() };
-    let members = BTreeMap::from([(raft_id, member)]);
-    let alone = Membership::new(vec![BTreeSet::from([raft_id])], members);
-    let alone = alone.expect("the only voter is a member");
+pub fn adopt(view: View, own: ListedManager) -> View {
     // As if the view's last entry had made it so: nothing before it counts any more.
-    let membership = StoredMembership::new(view.applied, alone);
+    let membership = StoredMembership::new(view.applied, sole_voter(own));
     View { membership, ..view }
 }

@@ -10,6 +10,7 @@ mod node;
 mod object;
 mod outcome;
 mod root;
+mod seat;
 mod service;
 mod settings;
 mod token;
@@ -147,8 +148,9 @@ fn decode_payload_up_to(known: Level, bytes: impl Buf) -> Result<Payload, CodecE
 pub(super) fn membership_to(membership: &Membership) -> stored::Membership {
     let configs = membership.get_joint_config().iter();
     let members = membership.nodes().map(|(id, member)| {
-        let Member { node_id, addr } = member.clone();
-        (*id, stored::Member { node_id, addr })
+        let Member { node_id, addr, keys } = member.clone();
+        let keys = keys.iter().map(|key| key.0.to_vec()).collect();
+        (*id, stored::Member { node_id, addr, keys })
     });
     stored::Membership {
         configs: configs
@@ -165,10 +167,11 @@ pub(super) fn membership_from(
     let configs = membership.configs.into_iter();
     let configs = configs.map(|set| set.ids.into_iter().collect::<BTreeSet<_>>()).collect();
     let members = membership.members.into_iter().map(|(id, member)| {
-        let stored::Member { node_id, addr } = member;
-        (id, Member { node_id, addr })
+        let stored::Member { node_id, addr, keys } = member;
+        let keys = keys.iter().map(|key| common::pin_from(key)).collect::<Result<_, _>>()?;
+        Ok((id, Member { node_id, addr, keys }))
     });
-    let members: BTreeMap<u64, Member> = members.collect();
+    let members: BTreeMap<u64, Member> = members.collect::<Result<_, CodecError>>()?;
     Membership::new(configs, members).map_err(|_| CodecError::Range { field: "membership" })
 }
 

@@ -15,6 +15,7 @@ use vault_core::command::{Command, Outcome};
 use vault_core::feature::Level;
 use vault_core::id::ClusterId;
 use vault_core::limits::LEADER_SILENT_MS;
+use vault_core::manager_list::ListedManager;
 #[cfg(debug_assertions)]
 use vault_core::planted::{self, Bug};
 use vault_core::request::RequestId;
@@ -28,7 +29,7 @@ use super::gather::{Ended, Gather};
 use super::housekeeping::{House, keep_house};
 use super::leadership::{self, follow_office, yield_office};
 use super::machine::{Machine, Shelf, View};
-use super::members::{self, MemberChangeError, Standing};
+use super::members::{self, MemberChange, MemberChangeError, Standing};
 use super::network::{Door, Envelope, ForwardError, Heard, Late, Network, Peers};
 use super::opened_log::{LogKeys, OpenedLog, open_log};
 use super::reads::{Distance, Freshness, Reads};
@@ -42,7 +43,6 @@ use crate::storage::keys::Keys;
 use crate::storage::log::{self, Chance, Fault, LogKey, Renewal, TornTail};
 use crate::storage::watch::{DiskState, DiskWatch, Patience};
 use crate::tls::Dialer;
-use crate::tls::trusted_managers::TrustedManagers;
 
 /// Until Raft is asked again for a snapshot that it may have forgotten.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
@@ -151,9 +151,6 @@ impl Consensus {
         let snapshots = Arc::clone(&shelf.folder);
         let machine = Machine::restore(shelf)?;
         let (views, events) = (machine.views(), machine.events());
-        let records = views.clone();
-        let records = move || records.borrow().state.clone();
-        let trusted = start.dialer.trust(TrustedManagers::new(start.cluster, records));
         let chance = Chance { entropy: Box::new(entropy::random::<32>), fault: start.fault };
         let (place, options) = (start.log_place, (start.log_options, chance));
         let opened = open_log(place, start.log_key, options, machine.applied_index())?;
@@ -165,11 +162,13 @@ impl Consensus {
         let disk = DiskWatch::start(watched, start.patience, start.lost);
         let disk = disk.map_err(StartError::Watch)?;
         let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
-        let peers = Peers { own, dialer: start.dialer, late: Late::default() };
+        let peers =
+            Peers { own, dialer: start.dialer, keys: Arc::clone(&keys), late: Late::default() };
         let network = Network(peers.clone());
         let raft = Raft::new(start.raft_id, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::show(&raft).await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        members::publish_peers(&raft, Arc::clone(&peers.dialer));
         let house =
             House { raft: raft.clone(), log, segment_bytes, unapplied, views: views.clone() };
         tokio::spawn(keep_house(house));
@@ -185,7 +184,7 @@ impl Consensus {
             views: views.clone(),
             heard: Heard::new(),
             late: peers.late.clone(),
-            trusted,
+            dialer: Arc::clone(&peers.dialer),
         };
         let reads = Reads::start(raft.clone(), peers.clone());
         tokio::spawn(yield_office(raft.clone(), disk.states()));
@@ -218,20 +217,14 @@ impl Consensus {
         self.door.clone()
     }
 
-    /// Whom this manager takes for managers.
-    pub(crate) fn trusted(&self) -> &TrustedManagers {
-        &self.door.trusted
-    }
-
     /// A torn tail that was cut at start, to be reported.
     pub fn torn_tail(&self) -> Option<&TornTail> {
         self.torn.as_ref()
     }
 
     /// Makes this manager the only voter of a new cluster.
-    pub async fn found(&self, node_id: &str, addr: &str) -> Result<(), StartError> {
-        let member = Member { node_id: node_id.to_owned(), addr: addr.to_owned() };
-        let members = BTreeMap::from([(*self.raft.node_id(), member)]);
+    pub async fn found(&self, own: ListedManager) -> Result<(), StartError> {
+        let members = BTreeMap::from([(own.raft_id, Member::from(own))]);
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(refused) => Err(StartError::Raft(refused.to_string())),
@@ -359,12 +352,13 @@ impl Consensus {
         !self.has_peers()
     }
 
-    /// Returns once this manager has a vote.
+    /// Returns once this manager has a vote, and the change of the voters is committed.
     pub async fn voting(&self) {
         let own = *self.raft.node_id();
         let mut metrics = self.raft.server_metrics();
         let votes = |metrics: &ServerMetrics| {
-            metrics.membership_config.membership().voter_ids().any(|id| id == own)
+            let sets = metrics.committed_membership_config.membership().get_joint_config();
+            matches!(sets.as_slice(), [voters] if voters.contains(&own))
         };
         while !votes(&metrics.borrow_watched()) {
             if metrics.changed().await.is_err() {
@@ -444,7 +438,7 @@ impl Consensus {
     pub fn standing(&self) -> Standing {
         let mut standing = members::standing(&self.raft);
         let silent = match (standing.is_leader, standing.members.len()) {
-            (_, 0 | 1) => 0,
+            (true, 1) => 0,
             (true, _) => standing.millis_since_quorum.unwrap_or(u64::MAX),
             (false, _) => self.door.heard.silence(),
         };
@@ -465,39 +459,25 @@ impl Consensus {
         self.leads.clone()
     }
 
-    /// Has a manager follow the log without a vote.
-    pub async fn add_learner(
+    /// Changes the membership, provided that it is still the one at `index`.
+    pub async fn change_members(
         &self,
-        raft_id: u64,
-        node_id: &str,
-        addr: &str,
+        index: u64,
+        change: MemberChange,
     ) -> Result<(), MemberChangeError> {
-        members::add_learner(&self.raft, raft_id, node_id, addr).await
+        members::change(&self.raft, index, change).await
     }
 
-    /// Records that a member is reached elsewhere now.
-    pub async fn move_member(
-        &self,
-        raft_id: u64,
-        node_id: &str,
-        addr: &str,
-    ) -> Result<(), MemberChangeError> {
-        members::move_member(&self.raft, raft_id, node_id, addr).await
+    /// On the leader: returns the members that answer a fresh round of heartbeats.
+    pub async fn heartbeat_round(&self) -> BTreeSet<u64> {
+        members::heartbeat_round(&self.raft).await
     }
 
-    /// Makes these the voters.
-    pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), MemberChangeError> {
-        members::set_voters(&self.raft, voters).await
-    }
-
-    /// Takes members out that have no vote.
-    pub async fn remove_learners(&self, learners: BTreeSet<u64>) -> Result<(), MemberChangeError> {
-        members::remove_learners(&self.raft, learners).await
-    }
-
-    /// Has another voter take the office over. Returns whether somebody else leads then.
+    /// Transfers leadership to another voter, and returns whether one has taken it.
     pub async fn hand_over(&self) -> bool {
-        leadership::hand_over(&self.raft).await
+        let managers = self.with_state(State::recorded_managers);
+        let leaving = managers.iter().filter(|one| one.seat.demotion.is_some());
+        leadership::hand_over(&self.raft, &leaving.map(|one| one.raft_id).collect::<Vec<_>>()).await
     }
 
     /// The newest view on this manager, however old it is.

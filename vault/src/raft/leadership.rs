@@ -47,7 +47,7 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
             return;
         }
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
-            if !hand_over(&raft).await {
+            if !hand_over(&raft, &[]).await {
                 // Nobody in reach takes it by being asked: without heartbeats they elect somebody.
                 raft.runtime_config().heartbeat(false);
                 sleep(AGAIN).await;
@@ -60,8 +60,9 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
     }
 }
 
-/// Has another voter take the office over. Returns whether somebody else leads then.
-pub(super) async fn hand_over(raft: &Raft<Types, Machine>) -> bool {
+/// Has another voter take the office over. Returns whether somebody else leads then. Managers
+/// with the Raft IDs in `leaving` are chosen last.
+pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> bool {
     let standing = members::standing(raft);
     if !standing.is_leader {
         return true;
@@ -70,7 +71,8 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>) -> bool {
     let others = standing.members.iter().filter(|one| one.is_voter && one.raft_id != own);
     // One that answers, and of these the one that is furthest: it takes the office soonest.
     let rank = |one: &&MemberStatus| {
-        (one.silent_millis.is_some_and(|silent| silent < ANSWERED_LATELY_MS), one.matched)
+        let answers = one.silent_millis.is_some_and(|silent| silent < ANSWERED_LATELY_MS);
+        (answers, !leaving.contains(&one.raft_id), one.matched)
     };
     let Some(next) = others.max_by_key(rank) else { return false };
     if raft.trigger().transfer_leader(next.raft_id).await.is_err() {

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use vault_core::command::{Actor, Applied, Command, Outcome};
 use vault_core::event::{Event, EventAction};
 use vault_core::id::ClusterId;
+use vault_core::peer_set::MemberList;
 use vault_core::pending_actions::PendingActions;
 #[cfg(debug_assertions)]
 use vault_core::planted::{Bug, on};
@@ -22,7 +23,9 @@ use vault_core::state::{Restoring, State};
 
 use super::codec::{self, CodecError};
 use super::events::Events;
-use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, position};
+use super::types::{
+    Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list, position,
+};
 use crate::audit::{self, Audit, Removed};
 use crate::os::entropy;
 use crate::os::simulation;
@@ -204,6 +207,17 @@ impl View {
     /// The last entry that it reflects, Raft's own among them.
     pub fn applied_index(&self) -> u64 {
         self.applied.as_ref().map_or(0, |id| id.index())
+    }
+
+    /// Returns the members of the last membership that was applied.
+    pub fn members(&self) -> MemberList {
+        member_list(&self.membership)
+    }
+
+    /// Whether a manager has a vote, with no change of the voters left to commit.
+    pub fn is_settled_voter(&self, raft_id: u64) -> bool {
+        let sets = self.membership.membership().get_joint_config();
+        matches!(sets.as_slice(), [voters] if voters.contains(&raft_id))
     }
 
     /// What the watchers of views wait for: a change of what runs, of what it reads, of the data

@@ -1,16 +1,24 @@
 //! Who takes part in Raft, and changing that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::error::{ClientWriteError, Fatal, RaftError};
-use openraft::{Raft, ServerState};
-
-use vault_core::limits::LEADER_SILENT_MS;
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, Raft, ServerState};
+use tokio::time::sleep;
+use vault_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
+use vault_core::manager_list::ListedManager;
+use vault_core::node::KeyPin;
 
 use super::machine::Machine;
-use super::types::{Member, StoredMembership, Types};
+use super::types::{Member, StoredMembership, Types, member_list};
+use crate::tls::Dialer;
+
+/// The pause between two checks for answers to a round of heartbeats.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// How Raft stands, as this manager sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +35,9 @@ pub struct Standing {
     pub millis_since_quorum: Option<u64>,
     /// Whether the set of voters is in the middle of a change.
     pub is_changing: bool,
+    /// The log index of the newest membership, which `members` describes.
+    pub membership_index: u64,
+    pub is_membership_committed: bool,
     pub members: Vec<MemberStatus>,
 }
 
@@ -36,6 +47,7 @@ pub struct MemberStatus {
     pub raft_id: u64,
     pub node_id: String,
     pub addr: String,
+    pub keys: Vec<KeyPin>,
     pub is_voter: bool,
     /// Whether it votes only until the change that is under way is done.
     pub is_going: bool,
@@ -47,6 +59,16 @@ pub struct MemberStatus {
     pub silent_millis: Option<u64>,
 }
 
+/// A change of the membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberChange {
+    /// Makes these the voters. Former voters leave the membership.
+    SetVoters(BTreeSet<u64>),
+    /// Updates a member's address and keys, or adds it as a learner.
+    SetMember(ListedManager),
+    RemoveLearner(u64),
+}
+
 /// A change of the members that did not happen.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberChangeError {
@@ -54,6 +76,8 @@ pub enum MemberChangeError {
     NotLeader,
     #[error("another change of the managers is under way")]
     Busy,
+    #[error("no other manager took over as the leader")]
+    NoSuccessor,
     #[error("the managers did not change: {0}")]
     Failed(String),
 }
@@ -80,6 +104,11 @@ impl Standing {
         voters.next().is_some_and(|one| one.raft_id == raft_id) && voters.next().is_none()
     }
 
+    /// Whether the newest membership gives this manager a vote.
+    pub fn is_voter(&self, raft_id: u64) -> bool {
+        self.of_raft_id(raft_id).is_some_and(|member| member.is_voter)
+    }
+
     /// A member by its node.
     pub fn of_node(&self, node_id: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node_id == node_id)
@@ -99,6 +128,45 @@ pub(super) async fn show(raft: &Raft<Types, Machine>) -> Result<(), Fatal<Types>
         }
     }
     Ok(())
+}
+
+/// Keeps the dialer's peers in step with the memberships in the log, starting with the present ones.
+pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
+    let mut metrics = raft.server_metrics();
+    let publish = move |metrics: super::types::ServerMetrics| {
+        let newest = member_list(&metrics.membership_config);
+        let committed = member_list(&metrics.committed_membership_config).members;
+        dialer.update(|peers| peers.set_logged(newest, committed));
+    };
+    publish(metrics.borrow_watched().clone());
+    tokio::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let now = metrics.borrow_watched().clone();
+            publish(now);
+        }
+    });
+}
+
+/// Sends a round of heartbeats, and returns the members that answer it, including the leader.
+pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
+    let (start, own) = (tokio::time::Instant::now(), *raft.node_id());
+    let answered_within = |millis: u64| -> BTreeSet<u64> {
+        let members = standing(raft).members.into_iter();
+        let members =
+            members.filter(|one| one.silent_millis.is_some_and(|silent| silent <= millis));
+        members.map(|one| one.raft_id).chain([own]).collect()
+    };
+    let expected = answered_within(RESPONSIVE_MS);
+    // If Raft has stopped, no one answers.
+    raft.trigger().heartbeat().await.ok();
+    loop {
+        sleep(CHECK_EVERY).await;
+        let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let answered = answered_within(elapsed);
+        if answered.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
+            return answered;
+        }
+    }
 }
 
 /// The same, without all else. It is asked for each command.
@@ -128,6 +196,7 @@ pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
         raft_id: *id,
         node_id: member.node_id.clone(),
         addr: member.addr.clone(),
+        keys: member.keys.clone(),
         is_voter: voters.contains(id),
         is_going: voters.contains(id) && !next.contains(id),
         is_coming: voters.contains(id) && !before.contains(id),
@@ -150,48 +219,32 @@ pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
             if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }
         }),
         is_changing: membership.get_joint_config().len() > 1,
+        membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index()),
+        is_membership_committed: metrics.membership_config.log_id()
+            == metrics.committed_membership_config.log_id(),
         members: members.collect(),
     }
 }
 
-/// Has a manager follow the log without a vote.
-pub(super) async fn add_learner(
+/// Changes the membership, provided that it is still the one at `index`.
+pub(super) async fn change(
     raft: &Raft<Types, Machine>,
-    raft_id: u64,
-    node_id: &str,
-    addr: &str,
+    index: u64,
+    change: MemberChange,
 ) -> Result<(), MemberChangeError> {
-    let member = Member { node_id: node_id.to_owned(), addr: addr.to_owned() };
-    outcome(raft.add_learner(raft_id, member, false).await)
-}
-
-/// Records that a member is reached elsewhere now.
-pub(super) async fn move_member(
-    raft: &Raft<Types, Machine>,
-    raft_id: u64,
-    node_id: &str,
-    addr: &str,
-) -> Result<(), MemberChangeError> {
-    let member = Member { node_id: node_id.to_owned(), addr: addr.to_owned() };
-    let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(raft_id, member)]));
-    outcome(raft.change_membership(change, true).await)
-}
-
-/// Makes these the voters. Who is none of them any more leaves.
-pub(super) async fn set_voters(
-    raft: &Raft<Types, Machine>,
-    voters: BTreeSet<u64>,
-) -> Result<(), MemberChangeError> {
-    outcome(raft.change_membership(voters, false).await)
-}
-
-/// Takes members out that have no vote.
-pub(super) async fn remove_learners(
-    raft: &Raft<Types, Machine>,
-    learners: BTreeSet<u64>,
-) -> Result<(), MemberChangeError> {
-    let change = openraft::ChangeMembers::RemoveNodes(learners);
-    outcome(raft.change_membership(change, false).await)
+    let last_membership_log_id = *raft.metrics().borrow_watched().membership_config.log_id();
+    if last_membership_log_id.map(|id| id.index()) != Some(index) {
+        return Err(MemberChangeError::Busy);
+    }
+    let change = match change {
+        MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+        MemberChange::SetMember(one) => {
+            ChangeMembers::SetNodes(BTreeMap::from([(one.raft_id, Member::from(one))]))
+        }
+        MemberChange::RemoveLearner(raft_id) => ChangeMembers::RemoveNodes([raft_id].into()),
+    };
+    let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
+    outcome(raft.change_membership_if(change, false, unchanged).await)
 }
 
 fn outcome<T>(
@@ -225,6 +278,7 @@ mod tests {
             raft_id,
             node_id: String::new(),
             addr: String::new(),
+            keys: Vec::new(),
             is_voter,
             is_going: false,
             is_coming: false,

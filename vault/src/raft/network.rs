@@ -1,4 +1,4 @@
-//! Raft between managers: gRPC over mutual TLS, a connection of its own for each purpose.
+//! Raft between managers: gRPC over the peer link, a connection of its own for each purpose.
 
 mod client;
 mod envelope;
@@ -11,3 +11,4 @@ pub(super) use envelope::Envelope;
 pub(super) use late::Late;
 pub use server::Door;
 pub(super) use server::Heard;
+pub(crate) use wire::{carried_from, carried_to};

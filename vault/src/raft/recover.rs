@@ -1,19 +1,22 @@
 //! A cluster that lost its quorum, taken up by one manager: all that its disk holds, entries whose outcome
 //! nobody knows among them, as a snapshot in which it is the only voter.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use vault_core::id::ClusterId;
+use vault_core::command::{Action, Command, Outcome};
+use vault_core::id::{ClusterId, NodeId};
+use vault_core::manager_list::ListedManager;
+use vault_core::node::KeyPin;
+use vault_core::seat::SeatChange;
 use vault_core::time::Timestamp;
 
 use super::machine::{Done, Machine, Shelf, View, write_view};
 use super::start_error::StartError;
 use super::store::LogStore;
-use super::types::{LeaderId, LogId, Member, Membership, StoredMembership, Vote};
+use super::types::{LeaderId, LogId, StoredMembership, Vote, sole_voter};
 use crate::audit::Audit;
 use crate::os::entropy;
 use crate::storage::folder::Folder;
@@ -84,25 +87,30 @@ impl Store {
 }
 
 impl Remains {
-    /// Where a manager is reached, as the others knew it.
-    pub fn addr_of(&self, node_id: &str) -> String {
-        let mut members = self.view.membership.membership().nodes();
-        let found = members.find(|(_, member)| member.node_id == node_id);
-        found.map_or_else(String::new, |(_, member)| member.addr.clone())
+    /// Makes the other managers workers, and gives this one a new peer key. This is part of the
+    /// snapshot, so that no crash can leave the records of the old cluster in the new one.
+    fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
+        let admit = Action::ChangeSeat(id, raft_id, SeatChange::Admit { replaces: None, key });
+        for action in [Action::ForceNewCluster(id), admit] {
+            let command = Command { at: self.at, request: None, actor: None, action };
+            if self.view.state.apply(self.last_index, command).outcome != Outcome::Done {
+                return None;
+            }
+        }
+        let addr = self.view.state.node(id)?.addr.clone();
+        Some(ListedManager { id, raft_id, addr, keys: vec![key] })
     }
 
-    /// Writes them as those of a cluster with one manager, into another place.
+    /// Writes them into another place, as a cluster whose only manager has this peer key.
     pub async fn write(
         mut self,
         to: Store,
-        raft_id: u64,
-        node_id: &str,
-        addr: &str,
+        (id, raft_id): (NodeId, u64),
+        key: KeyPin,
     ) -> Result<(), StartError> {
-        let member = Member { node_id: node_id.to_owned(), addr: addr.to_owned() };
-        let members = BTreeMap::from([(raft_id, member)]);
-        let membership = Membership::new(vec![BTreeSet::from([raft_id])], members);
-        let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
+        let unlisted = || io::Error::other("this manager's log does not list it as a manager");
+        let own = self.fence_others(id, raft_id, key);
+        let membership = sole_voter(own.ok_or_else(|| StartError::Remains(unlisted()))?);
         // Nobody else knows of this entry, and nobody else is asked any more.
         let last = self
             .view

@@ -12,10 +12,12 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
 use tokio::time::timeout;
 use vault_core::command::{Action, Command, NewObject, Outcome};
-use vault_core::id::{ClusterId, ObjectId};
+use vault_core::id::{ClusterId, NodeId, ObjectId};
 use vault_core::labels::Labels;
 use vault_core::limits::LEADER_SILENT_MS;
+use vault_core::manager_list::ListedManager;
 use vault_core::name::SecretName;
+use vault_core::node::KeyPin;
 use vault_core::seal::Epoch;
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionLimit};
@@ -24,6 +26,7 @@ use super::adopt::{ViewReader, adopt};
 use super::codec::tests::{create_cluster, sealed};
 use super::consensus::{Consensus, ProposeError, Start};
 use super::machine::{Done, Machine, Shelf, SnapshotFile};
+use super::members::MemberChange;
 use super::store::LogStore;
 use super::types::{Entry, Payload, Proposal, Types, log_id};
 use crate::audit::Audit;
@@ -139,6 +142,11 @@ fn a_snapshot_that_came_from_another_manager_under_a_drafts_name_is_taken_up() {
     });
 }
 
+fn member(n: u8) -> ListedManager {
+    let (id, addr) = (NodeId::from_entropy([n; 17]), format!("192.0.2.{n}:2377"));
+    ListedManager { id, raft_id: n.into(), addr, keys: vec![KeyPin([n; 32])] }
+}
+
 async fn consensus(folder: &TestFolder) -> Consensus {
     consensus_of(folder, 1).await
 }
@@ -178,7 +186,7 @@ fn proposals_that_come_together_are_all_answered_and_none_after_the_end() {
     runtime.block_on(async {
         let folder = testing::folder();
         let consensus = Arc::new(consensus(&folder).await);
-        consensus.found("node", "192.0.2.1:2377").await.unwrap();
+        consensus.found(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         let propose = |_| {
             let consensus = Arc::clone(&consensus);
@@ -209,7 +217,7 @@ fn who_asks_for_a_snapshot_while_an_older_one_is_written_gets_the_next() {
     runtime.block_on(async {
         let folder = testing::folder();
         let consensus = consensus(&folder).await;
-        consensus.found("node", "192.0.2.1:2377").await.unwrap();
+        consensus.found(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         let (go_on, gate) = std::sync::mpsc::channel::<()>();
         let busy = tokio::task::spawn_blocking(move || gate.recv());
@@ -237,12 +245,13 @@ fn the_only_manager_with_a_vote_never_loses_its_majority() {
     runtime.block_on(async {
         let folder = testing::folder();
         let consensus = consensus(&folder).await;
-        consensus.found("node", "192.0.2.1:2377").await.unwrap();
+        consensus.found(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         for has_learner in [false, true] {
             if has_learner {
                 // One that joins, and is lost before it votes.
-                consensus.add_learner(2, "lost", "192.0.2.2:2377").await.unwrap();
+                let index = consensus.standing().membership_index;
+                consensus.change_members(index, MemberChange::SetMember(member(2))).await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
             let standing = consensus.standing();
@@ -260,7 +269,7 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
     runtime.block_on(async {
         let (folder, other) = (testing::folder(), testing::folder());
         let before = consensus(&folder).await;
-        before.found("node", "192.0.2.1:2377").await.unwrap();
+        before.found(member(1)).await.unwrap();
         before.lead().await.unwrap();
         let create = command(Action::CreateCluster(Box::new(create_cluster())));
         before.propose(create).await.unwrap();
@@ -270,7 +279,7 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
         let raft_id = view.applied_index() + 1;
         let mut reader = ViewReader::default();
         view.push_records(|record| reader.take(record).map_err(io::Error::other)).unwrap();
-        let adopted = adopt(reader.finish().unwrap(), raft_id, "other", "192.0.2.2:2377");
+        let adopted = adopt(reader.finish().unwrap(), ListedManager { raft_id, ..member(2) });
         let home = RealFolder::open(other.path()).unwrap();
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let cluster = ClusterId::from_entropy([1; 17]);
@@ -279,7 +288,10 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
         after.lead().await.unwrap();
         let members = after.standing().members;
         assert_eq!(members.len(), 1);
-        assert_eq!((members[0].raft_id, members[0].node_id.as_str()), (raft_id, "other"));
+        assert_eq!(
+            (members[0].raft_id, members[0].node_id.as_str()),
+            (raft_id, member(2).id.as_str())
+        );
         assert!(after.standing().term > term, "a later term than any before");
         let (index, outcome) =
             after.propose(command(Action::UseEpoch(Epoch(1).into()))).await.unwrap();

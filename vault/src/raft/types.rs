@@ -4,6 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use vault_core::command::{Command, Outcome};
+use vault_core::id::NodeId;
+use vault_core::manager_list::ListedManager;
+use vault_core::node::KeyPin;
+use vault_core::peer_set::MemberList;
 
 use crate::storage::log::Position;
 
@@ -33,6 +37,30 @@ pub(in crate::raft) struct Member {
     pub node_id: String,
     /// Where other managers reach it: "IP:PORT".
     pub addr: String,
+    /// The keys that it may prove on the peer link.
+    pub keys: Vec<KeyPin>,
+}
+
+impl From<ListedManager> for Member {
+    fn from(ListedManager { id, addr, keys, .. }: ListedManager) -> Self {
+        Self { node_id: id.to_string(), addr, keys }
+    }
+}
+
+/// Returns a membership with one voter.
+pub(super) fn sole_voter(own: ListedManager) -> Membership {
+    let voters = vec![[own.raft_id].into()];
+    let members = std::collections::BTreeMap::from([(own.raft_id, Member::from(own))]);
+    Membership::new(voters, members).expect("the only voter is a member")
+}
+
+/// Returns the members of a membership.
+pub(super) fn member_list(stored: &StoredMembership) -> MemberList {
+    let members = stored.membership().nodes().filter_map(|(raft_id, member)| {
+        let Member { node_id, addr, keys } = member.clone();
+        Some(ListedManager { id: NodeId::parse(&node_id).ok()?, raft_id: *raft_id, addr, keys })
+    });
+    MemberList { index: stored.log_id().map_or(0, |id| id.index()), members: members.collect() }
 }
 
 impl fmt::Display for Member {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use vault_core::command::Action;
+use vault_core::peer_set::MemberList;
 use vault_core::recovery::next_epoch;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
@@ -22,6 +22,7 @@ use crate::storage::folder::{Folder, RealFolder};
 use crate::storage::keys::Keys;
 use crate::storage::log::{self, LogKey, MarkFile};
 use crate::storage::node::Membership;
+use crate::storage::peer::PeerKey;
 use crate::storage::rollovers;
 
 /// What was found before anything was changed.
@@ -41,6 +42,8 @@ pub enum ForceNewClusterError {
     NoCluster,
     #[error("cannot write the cluster's files anew")]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Key(#[from] pki::key::KeyError),
     #[error(transparent)]
     Manager(#[from] ManagerError),
     #[error(transparent)]
@@ -74,7 +77,6 @@ pub async fn force_new_cluster(
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
     let manager = manager.ok_or(ForceNewClusterError::NoCluster)?;
     manager.consensus().lead().await.map_err(CallError::from)?;
-    manager.act(Action::ForceNewCluster(manager.node_id())).await?;
     Ok((manager, found))
 }
 
@@ -100,7 +102,6 @@ async fn make(
         at: remains.at,
         members: remains.members.clone(),
     };
-    let addr = remains.addr_of(before.node.as_str());
     let draft = home.folder(DRAFT)?;
     keep_records(&path, &state_dir.join(DRAFT))?;
     files.folder = draft;
@@ -108,10 +109,12 @@ async fn make(
         recovery_epoch: next_epoch(before.recovery_epoch, clock::now().secs()),
         ..before
     };
+    files.peer.switch_to(PeerKey::generate()?, before)?;
+    files.peer.joined = MemberList::default();
     files.write()?;
     let again = Files::read(&state_dir.join(DRAFT), unlock)?;
     let store = store(&files, again, &limits)?;
-    remains.write(store, before.raft_id, before.node.as_str(), &addr).await?;
+    remains.write(store, (before.node, before.raft_id), files.peer.current.pin()).await?;
     Ok(found)
 }
 

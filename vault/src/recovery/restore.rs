@@ -15,7 +15,9 @@ use vault_memory::GuardError;
 
 use super::backup::Contents;
 use crate::manager::admission::{AdmitError, IssueError};
-use crate::manager::init::{identity_from_outside, own_identity, own_node, remove_draft};
+use crate::manager::init::{
+    identity_from_outside, own_identity, own_member, own_node, remove_draft,
+};
 use crate::manager::{
     CLUSTER, CallError, DRAFT, Files, Founding, Limits, Locked, LockingError, Manager,
     ManagerError, RequestContext, SNAPSHOTS,
@@ -25,6 +27,7 @@ use crate::raft::adopt;
 use crate::storage::diskkey::DiskKey;
 use crate::storage::folder::{Folder, RealFolder};
 use crate::storage::node::Membership;
+use crate::storage::peer::PeerKeys;
 
 /// Why no cluster was brought back. Nothing of it is left.
 #[derive(Debug, thiserror::Error)]
@@ -94,13 +97,15 @@ async fn make(
         let made = identity_from_outside(&cluster, membership.node).await;
         made.map_err(RestoreError::Certificate)?
     };
-    let node = own_node(membership, &founding, issued);
+    let peer = PeerKeys::generate().map_err(IssueError::Key)?;
+    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let member = own_member(membership, &node);
     view.state = view.state.alone(node);
-    let view = adopt(view, membership.raft_id, membership.node.as_str(), &founding.addr);
+    let view = adopt(view, member);
     view.write_snapshot(folder.folder(SNAPSHOTS)?, keyring.newest(), membership.cluster)?;
     drop(view);
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let files = Files { folder, disk_key, keyring, membership, credentials };
+    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().lead().await.map_err(CallError::from)?;

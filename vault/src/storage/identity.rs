@@ -5,7 +5,7 @@
 
 use zeroize::Zeroizing;
 
-use super::seal::{FileError, Form, open_file, seal_file};
+use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
 use crate::tls::Credentials;
 
 /// The file's name in the cluster's folder.
@@ -16,33 +16,14 @@ const FORM: Form = Form { magic: b"COFFIDN1", version: 1 };
 pub fn to_file(credentials: &Credentials, disk_key: &[u8; 32], nonce: [u8; 24]) -> Vec<u8> {
     let parts =
         [credentials.key.as_slice(), credentials.chain.as_bytes(), credentials.roots.as_bytes()];
-    let length = parts.iter().map(|part| 4 + part.len()).sum();
-    let mut body = Zeroizing::new(Vec::with_capacity(length));
-    for part in parts {
-        let length = u32::try_from(part.len()).expect("keys and certificates are small");
-        body.extend_from_slice(&length.to_le_bytes());
-        body.extend_from_slice(part);
-    }
-    seal_file(FORM, disk_key, nonce, &[], &body)
+    seal_file(FORM, disk_key, nonce, &[], &join_parts(&parts))
 }
 
 /// Reads the file.
 pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Credentials, FileError> {
     let body = open_file(NAME, FORM, disk_key, &[], file)?;
     let content = || FileError::Content { file: NAME, offset: 40 };
-    let mut rest = body.as_slice();
-    let mut part = || -> Option<&[u8]> {
-        let (length, after) = rest.split_first_chunk::<4>()?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (part, after) = after.split_at_checked(length)?;
-        rest = after;
-        Some(part)
-    };
-    let (key, chain, roots) =
-        (part().ok_or_else(content)?, part().ok_or_else(content)?, part().ok_or_else(content)?);
-    if !rest.is_empty() {
-        return Err(content());
-    }
+    let [key, chain, roots] = split_parts(&body).ok_or_else(content)?;
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| content());
     Ok(Credentials { key: Zeroizing::new(key.to_vec()), chain: text(chain)?, roots: text(roots)? })
 }

@@ -87,16 +87,6 @@ impl Keyring {
         Ok((!taken.is_empty()).then_some(Self { keys: taken }))
     }
 
-    /// The same keys, and those of these that are not among them.
-    pub fn with_keys(&self, more: &Carried) -> Result<Self, GuardError> {
-        let mut keys = self.keys.clone();
-        if let Some(more) = Self::from_keys(more)? {
-            keys.extend(more.keys.into_iter().filter(|(epoch, _)| self.key(*epoch).is_none()));
-        }
-        keys.sort_by_key(|(epoch, _)| *epoch);
-        Ok(Self { keys })
-    }
-
     /// The keys from an epoch on. The newest always stays.
     #[must_use]
     pub fn without_before(&self, epoch: Epoch) -> Self {
@@ -135,14 +125,6 @@ impl Keyring {
         keys.push((epoch, other));
         keys.sort_by_key(|(known, _)| *known);
         Ok(Self { keys })
-    }
-
-    /// Whether a key of the same epoch and other bytes is here.
-    pub fn contradicts(&self, keys: &Carried) -> Option<Epoch> {
-        let other = keys.iter().find(|(epoch, key)| {
-            self.key(**epoch).is_some_and(|own| own.bytes.as_slice() != key.as_slice())
-        });
-        other.map(|(epoch, _)| *epoch)
     }
 
     /// The key that was made last.
@@ -235,15 +217,6 @@ mod tests {
             assert_eq!(ring.in_use((Epoch(in_use), None)).epoch, Epoch(sealing), "{in_use}");
         }
         assert_eq!(ring.without_before(Epoch(6)).in_use((Epoch(1), None)).epoch, Epoch(6));
-    }
-
-    #[test]
-    fn two_keys_of_one_epoch_contradict_each_other() {
-        let ring = Keyring::first(|key| key.fill(1)).unwrap();
-        let carried = |epoch, byte| Carried::from([(Epoch(epoch), Zeroizing::new([byte; 32]))]);
-        assert_eq!(ring.contradicts(&carried(1, 1)), None);
-        assert_eq!(ring.contradicts(&carried(2, 2)), None);
-        assert_eq!(ring.contradicts(&carried(1, 2)), Some(Epoch(1)));
     }
 
     // Case 27.

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::watch;
 #[cfg(debug_assertions)]
 use vault_core::planted::{self, Bug};
 use vault_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
@@ -24,8 +23,6 @@ pub enum KeyChangeError {
     Io(#[from] io::Error),
     #[error("no memory for a data key")]
     Memory(#[from] GuardError),
-    #[error("there are two data keys of epoch {}", .0.0)]
-    Contradiction(Epoch),
 }
 
 /// The keyring, and where it is kept.
@@ -36,8 +33,6 @@ pub struct Keys {
     folder: Arc<dyn Folder>,
     disk_key: Arc<DiskKey>,
     context: Vec<u8>,
-    /// An epoch whose key something from another manager needs, and which is not here.
-    missed: watch::Sender<Option<Epoch>>,
 }
 
 impl Keys {
@@ -49,30 +44,7 @@ impl Keys {
         context: Vec<u8>,
     ) -> Self {
         let (ring, changing) = (RwLock::new(Arc::new(ring)), Mutex::new(()));
-        let missed = watch::Sender::new(None);
-        Self { ring, changing, folder, disk_key, context, missed }
-    }
-
-    /// Whether the key of an epoch is here. If not, it is fetched.
-    pub fn has_or_misses(&self, epoch: Epoch) -> bool {
-        let has = self.ring().key(epoch).is_some();
-        if !has {
-            self.missed.send_replace(Some(epoch));
-        }
-        has
-    }
-
-    /// Forgets what was missed.
-    pub fn missed_no_more(&self) {
-        self.missed.send_if_modified(|missed| {
-            *missed = None;
-            false
-        });
-    }
-
-    /// Told of every epoch whose key is missed.
-    pub fn missed(&self) -> watch::Receiver<Option<Epoch>> {
-        self.missed.subscribe()
+        Self { ring, changing, folder, disk_key, context }
     }
 
     /// The keyring as it is now.
@@ -106,50 +78,36 @@ impl Keys {
         keys.map(|key| (key.epoch, Zeroizing::new(*key.bytes))).collect()
     }
 
-    /// Puts the key that is meant in the place of one of the same number that another leader made. Nothing
-    /// was ever sealed under that.
-    fn exchange_wrong(
-        &self,
-        keys: &Carried,
-        meant: (Epoch, Option<KeyDigest>),
-    ) -> Result<(), KeyChangeError> {
-        let _changing = self.changing.lock();
-        let (ring, epoch) = (self.ring(), meant.0);
-        if ring.key(epoch).is_none() || ring.has(meant) {
-            return Ok(());
-        }
-        let right = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
-            Some(keyring::digest_of(DataKey { epoch, bytes })) == meant.1
-        };
-        match keys.get(&epoch).filter(right) {
-            Some(key) => self.keep(ring.with_other(epoch, key)?),
-            None => Ok(()),
-        }
-    }
-
-    /// Takes what another manager has. Returns whether the key that is meant is here then.
+    /// Takes the key that is meant from another manager's keys, in place of any other key of its
+    /// epoch. Returns whether that key is here then.
     pub fn take_meant(
         &self,
         keys: &Carried,
-        meant: (Epoch, Option<KeyDigest>),
+        (epoch, digest): (Epoch, Option<KeyDigest>),
     ) -> Result<bool, KeyChangeError> {
-        self.exchange_wrong(keys, meant)?;
-        self.take(keys)?;
-        Ok(self.ring().has(meant))
+        let _changing = self.changing.lock();
+        let is_meant = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
+            digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
+        };
+        let Some(key) = keys.get(&epoch).filter(is_meant) else { return Ok(false) };
+        self.keep(self.ring().with_other(epoch, key)?)?;
+        Ok(true)
     }
 
-    /// Adds keys that came from another manager. They are on the disk before this returns.
-    pub fn take(&self, keys: &Carried) -> Result<(), KeyChangeError> {
+    /// Adds the leader's keys, and flushes them before it returns. Keys that were destroyed here do
+    /// not come back. If two leaders chose the same number, the sender's key wins, unless the epoch
+    /// is `in_use` or older.
+    pub fn take(&self, keys: &Carried, in_use: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring();
-        if let Some(epoch) = ring.contradicts(keys) {
-            return Err(KeyChangeError::Contradiction(epoch));
+        let oldest = ring.epochs().next();
+        let mut changed: Option<Keyring> = None;
+        for (epoch, key) in keys.iter().filter(|(epoch, _)| Some(**epoch) >= oldest) {
+            if ring.key(*epoch).is_none_or(|own| *epoch > in_use && own.bytes != &**key) {
+                changed = Some(changed.as_ref().unwrap_or(&ring).with_other(*epoch, key)?);
+            }
         }
-        let is_new = |epoch: &Epoch| ring.key(*epoch).is_none();
-        if !keys.keys().any(is_new) {
-            return Ok(());
-        }
-        self.keep(ring.with_keys(keys)?)
+        changed.map_or(Ok(()), |ring| self.keep(ring))
     }
 
     /// Destroys the keys before an epoch. Nothing may be sealed under them any more.
@@ -201,11 +159,17 @@ mod tests {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
         };
-        assert!(matches!(keys.take(&carried([1, 3])), Err(KeyChangeError::Contradiction(_))));
+        keys.take(&carried([1, 3]), Epoch(2)).unwrap();
+        assert!(!keys.ring().has(meant), "a key in use is replaced only by its digest");
         assert!(!keys.take_meant(&carried([1, 2]), meant).unwrap(), "who has the same wrong one");
         assert!(keys.take_meant(&carried([1, 3]), meant).unwrap());
         assert!(keys.ring().has(meant));
         let file = std::fs::read(home.path().join(keyring::NAME)).unwrap();
         assert!(Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant), "and on disk");
+        keys.take(&carried([1, 2]), Epoch(1)).unwrap();
+        assert!(!keys.ring().has(meant), "before it is in use, the sender's key wins");
+        keys.drop_before(Epoch(2)).unwrap();
+        keys.take(&carried([1, 2]), Epoch(2)).unwrap();
+        assert!(keys.ring().key(Epoch(1)).is_none(), "a destroyed key stays destroyed");
     }
 }

@@ -1,4 +1,5 @@
-//! The managers that a node knows by their keys: what a worker believes, and a manager that joined until it has the log.
+//! The managers that a node knows by their keys: what a worker trusts, and what a new manager
+//! falls back on if it is demoted before it has the log.
 //!
 //! Body of the file: two lists, those whom the node obeys and those whose word counts (`vault_core::manager_list`). A
 //! list is count u16, then for each manager node ID 25 | Raft ID u64 | address as length u8 and bytes | count u8 of
@@ -23,14 +24,17 @@ pub fn to_file(
     nonce: [u8; 24],
 ) -> Vec<u8> {
     let mut body = Vec::new();
-    for list in [&remembered.managers, &remembered.electors] {
-        let count = u16::try_from(list.len()).expect("there are 64 at most");
-        body.extend_from_slice(&count.to_le_bytes());
-        for manager in list {
-            put(&mut body, manager);
-        }
-    }
+    put_list(&mut body, &remembered.managers);
+    put_list(&mut body, &remembered.electors);
     seal_file(FORM, disk_key, nonce, context, &body)
+}
+
+pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
+    let count = u16::try_from(list.len()).expect("there are 64 at most");
+    body.extend_from_slice(&count.to_le_bytes());
+    for manager in list {
+        put(body, manager);
+    }
 }
 
 fn put(body: &mut Vec<u8>, manager: &ListedManager) {
@@ -67,7 +71,7 @@ fn number(rest: &mut &[u8]) -> Option<usize> {
     take(rest, 1)?.first().copied().map(usize::from)
 }
 
-fn list(rest: &mut &[u8]) -> Option<Vec<ListedManager>> {
+pub(super) fn list(rest: &mut &[u8]) -> Option<Vec<ListedManager>> {
     let count = u16::from_le_bytes(take(rest, 2)?.try_into().ok()?);
     (0..count).map(|_| manager(rest)).collect()
 }

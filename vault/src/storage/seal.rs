@@ -38,6 +38,29 @@ pub enum FileError {
     Content { file: &'static str, offset: usize },
 }
 
+/// Joins parts into a body, each as length u32 | bytes.
+pub(super) fn join_parts(parts: &[&[u8]]) -> Zeroizing<Vec<u8>> {
+    let length = parts.iter().map(|part| 4 + part.len()).sum();
+    let mut body = Zeroizing::new(Vec::with_capacity(length));
+    for part in parts {
+        let length = u32::try_from(part.len()).expect("keys and certificates are small");
+        body.extend_from_slice(&length.to_le_bytes());
+        body.extend_from_slice(part);
+    }
+    body
+}
+
+/// Splits a body that `join_parts` made of exactly `COUNT` parts.
+pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8]; COUNT]> {
+    let mut parts = [&body[..0]; COUNT];
+    for part in &mut parts {
+        let (length, rest) = body.split_first_chunk::<4>()?;
+        (*part, body) =
+            rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
+    }
+    body.is_empty().then_some(parts)
+}
+
 /// Seals a body into the bytes of a file. The nonce must be random.
 pub fn seal_file(
     form: Form,

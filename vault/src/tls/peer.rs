@@ -1,6 +1,7 @@
 //! Who is at the other end of a connection to the node port.
 
 use pki::identity::Claim;
+use vault_core::node::KeyPin;
 
 /// What the other side proved.
 #[derive(Clone, Debug)]
@@ -11,6 +12,8 @@ pub enum Proven {
     Node(Claim),
     /// That it has the key of a certificate that holds no more. Its record may still know it.
     Key(Claim),
+    /// That it has this key, on the peer link. Raft's membership says whose it is, if anyone's.
+    Peer(KeyPin),
 }
 
 impl Proven {
@@ -18,7 +21,15 @@ impl Proven {
     pub fn node(&self) -> Option<&Claim> {
         match self {
             Self::Node(claim) => Some(claim),
-            Self::Nothing | Self::Key(_) => None,
+            Self::Nothing | Self::Key(_) | Self::Peer(_) => None,
+        }
+    }
+
+    /// Returns the key that was proved on the peer link.
+    pub fn peer_key(&self) -> Option<KeyPin> {
+        match self {
+            Self::Peer(key) => Some(*key),
+            Self::Nothing | Self::Node(_) | Self::Key(_) => None,
         }
     }
 }

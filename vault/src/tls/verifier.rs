@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use pki::identity::{self, Claim, IdentityError, Role, verify_chain_with};
+use pki::identity::{Claim, IdentityError, Role, verify_chain_denying};
 use pki::public::KeyDigest;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
@@ -18,30 +18,21 @@ use rustls::{
 
 use super::{TlsError, certificates};
 
-/// Keys of which the cluster's records know more than certificates say.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Exceptions {
-    /// Of roots that were given up: their word is worth nothing.
-    pub denied: Vec<KeyDigest>,
-    /// Of managers that are believed though their certificates have ended.
-    pub late: Vec<KeyDigest>,
-}
-
 /// Believes nodes of this cluster, and as whom it calls, a manager alone.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     roots: String,
-    exceptions: Arc<RwLock<Exceptions>>,
+    denied: Arc<RwLock<Vec<KeyDigest>>>,
 }
 
 impl PeerVerifier {
     pub(super) fn new(
         roots: &str,
-        exceptions: Arc<RwLock<Exceptions>>,
+        denied: Arc<RwLock<Vec<KeyDigest>>>,
     ) -> Result<Arc<Self>, TlsError> {
         // Told now, and not in every handshake.
         certificates(roots)?;
-        Ok(Arc::new(Self { roots: roots.to_owned(), exceptions }))
+        Ok(Arc::new(Self { roots: roots.to_owned(), denied }))
     }
 
     fn claim(
@@ -52,9 +43,7 @@ impl PeerVerifier {
     ) -> Result<Claim, Error> {
         let chain = std::iter::once(own).chain(others);
         let chain: Vec<&[u8]> = chain.map(|certificate| certificate.as_ref()).collect();
-        let known = self.exceptions.read();
-        let exceptions = identity::Exceptions { denied: &known.denied, late: &known.late };
-        verify_chain_with(exceptions, &chain, &self.roots, now.as_secs()).map_err(told)
+        verify_chain_denying(&self.denied.read(), &chain, &self.roots, now.as_secs()).map_err(told)
     }
 }
 
@@ -69,7 +58,7 @@ fn told(error: IdentityError) -> Error {
     })
 }
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
+pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
     ring::default_provider().signature_verification_algorithms
 }
 

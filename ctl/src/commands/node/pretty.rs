@@ -116,6 +116,7 @@ mod tests {
         Node {
             id: "i".to_owned(),
             hostname: "db-1".to_owned(),
+            role_obstacle: String::new(),
             state: "Ready",
             availability: "Active",
             manager_status: "",

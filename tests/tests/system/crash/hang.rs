@@ -15,7 +15,8 @@ use vault::storage::log::LogKey;
 use vault::storage::watch::{DiskState, Patience};
 use vault::tls::Dialer;
 use vault_core::command::{Action, Command};
-use vault_core::id::ClusterId;
+use vault_core::id::{ClusterId, NodeId};
+use vault_core::manager_list::ListedManager;
 use vault_core::seal::Epoch;
 use vault_core::time::Timestamp;
 
@@ -46,7 +47,8 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
         lost: Box::new(move |files, took| told.send((files, took)).unwrap_or_default()),
     });
     let consensus = consensus.await.unwrap();
-    consensus.found("node", "127.0.0.1:1").await.unwrap();
+    let (id, addr) = (NodeId::from_entropy([2; 17]), "127.0.0.1:1".to_owned());
+    consensus.found(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
     consensus.lead().await.unwrap();
     (Arc::new(consensus), lost)
 }

@@ -21,6 +21,7 @@ use vault::storage::identity;
 use vault::storage::keyring::{self, Keyring};
 use vault::storage::log;
 use vault::storage::node::{self, Membership};
+use vault::storage::peer::{self, PeerKeys};
 use vault_core::labels::Labels;
 use vault_core::name::SecretName;
 use vault_core::seal::{Epoch, Plaintext};
@@ -45,7 +46,9 @@ impl Running {
         let keyring = Keyring::parse(disk_key.expose(), &own.context(), &ring).unwrap();
         let identity = folder.read(identity::NAME).unwrap();
         let credentials = identity::parse(disk_key.expose(), &identity).unwrap();
-        let files = Files { folder, disk_key, keyring, membership: own, credentials };
+        let peer = folder.read(peer::NAME).unwrap();
+        let peer = PeerKeys::parse(disk_key.expose(), &own.context(), &peer).unwrap();
+        let files = Files { folder, disk_key, keyring, membership: own, credentials, peer };
         let manager = Manager::start(files, limits(scratch)).await.unwrap();
         manager.consensus().lead().await.unwrap();
         let manager = Arc::new(manager);

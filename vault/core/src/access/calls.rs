@@ -17,11 +17,11 @@ pub enum Caller {
     Operator,
     /// Proved a key at `--api-addr`, and no more. The state says whether it is a session.
     Remote,
-    /// A node that proved itself, and whose record says that it is a manager.
+    /// A member of Raft that proved its peer key on the peer link.
     Manager,
-    /// A node that proved itself, and whose record says that it is a worker.
+    /// A node of either role that proved a certificate whose key is in its record.
     Worker,
-    /// Has a manager's certificate of this cluster, and no record or trusted manager knows its key. Whoever has the
+    /// Has a manager's certificate of this cluster, and no record knows its key. Whoever has the
     /// root's key can make one.
     Certified,
     /// Anybody else.
@@ -46,7 +46,7 @@ pub enum Who {
     Managers,
     /// Every node of the cluster.
     Nodes,
-    /// Managers that find each other again, and nodes that look for them: the call itself asks for a key that it knows.
+    /// Nodes whose record may not have arrived here yet. The call itself requires a known key.
     Certified,
     /// Everybody who reaches the node port: the call itself asks for a token, or tells nothing secret.
     Anybody,
@@ -196,17 +196,17 @@ calls! {
     RaftPropose = 206, "/coffer.v1.Raft/Propose", Who::Managers;
     ManagersAdmit = 210, "/coffer.v1.Managers/Admit", Who::Certified;
     ManagersKeyring = 211, "/coffer.v1.Managers/Keyring", Who::Managers;
-    ManagersKeepKeys = 212, "/coffer.v1.Managers/KeepKeys", Who::Managers;
-    ManagersHello = 213, "/coffer.v1.Managers/Hello", Who::Nodes;
+    ManagersRenew = 216, "/coffer.v1.Managers/Renew", Who::Managers;
+    PeersProbe = 217, "/coffer.v1.Peers/Probe", Who::Anybody;
+    ManagersHello = 213, "/coffer.v1.Managers/Hello", Who::Managers;
     ManagersList = 215, "/coffer.v1.Managers/List", Who::Certified;
     ManagersLogs = 214, "/coffer.v1.Managers/Logs", Who::Managers;
-    ManagersReport = 260, "/coffer.v1.Managers/Report", Who::Nodes;
+    ManagersReport = 260, "/coffer.v1.Managers/Report", Who::Managers;
     ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", Who::Managers;
     ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", Who::Managers;
     ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", Who::Managers;
     AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", Who::Nodes;
     CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", Who::Anybody;
-    CaUnlockKey = 221, "/docker.swarmkit.v1.CA/GetUnlockKey", Who::Managers;
     CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", Who::Anybody;
     CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", Who::Anybody;
     DispatcherSession = 230, "/docker.swarmkit.v1.Dispatcher/Session", Who::Nodes;
@@ -348,7 +348,7 @@ mod tests {
     fn a_stranger_may_ask_for_the_root_and_for_a_certificate_and_no_more() {
         let open = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));
         let open: Vec<_> = open.map(|(call, ..)| *call).collect();
-        assert_eq!(open, [Call::CaRoot, Call::CaIssue, Call::CaStatus]);
+        assert_eq!(open, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);
         assert_eq!(Call::from_path("/coffer.v1.Secrets/Reveal"), None);
     }
 }

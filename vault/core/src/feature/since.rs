@@ -48,6 +48,7 @@ pub fn since(action: &Action) -> Level {
         | Action::ReportTasks(..)
         | Action::AdmitNode(_)
         | Action::RenewNode(..)
+        | Action::ChangeSeat(..)
         | Action::PlaceManager(..)
         | Action::UpdateNode(_)
         | Action::RemoveNode(..)

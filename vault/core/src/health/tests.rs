@@ -20,7 +20,8 @@ fn healthy() -> Facts {
         has_leader: true,
         has_failed_read: false,
         missing: Vec::new(),
-        left_behind_by: None,
+        exclusion: None,
+        roster: Roster::default(),
         last_index: 100,
         managers: ["a", "b", "c"].map(manager).into(),
         root_end_secs: 4_000 * 86_400,
@@ -69,7 +70,8 @@ fn without_two(facts: &mut Facts) {
 }
 
 fn left_behind(facts: &mut Facts) {
-    (facts.has_leader, facts.left_behind_by) = (false, Some("10.0.0.1:2377".into()));
+    facts.has_leader = false;
+    facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into()));
 }
 
 fn one_other_ahead(facts: &mut Facts) {
@@ -99,7 +101,7 @@ fn each_trouble_has_its_warning_and_its_cure() {
         (without_two, true, "no leader, and b, c do not answer: "),
         (left_behind, true, "managers went on without this one: 10.0.0.1:2377"),
         (
-            |facts| facts.left_behind_by = Some("10.0.0.1:2377".into()),
+            |facts| facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into())),
             true,
             "two clusters with this ID",
         ),

@@ -22,58 +22,6 @@ fn says(from: u8, managers: &[u8]) -> Statement {
     Statement { from: id(from), managers: all(managers) }
 }
 
-/// 1 asks. 9 was removed while 1 was off, and has its old key.
-// Cases 13, 47.
-#[test]
-fn a_manager_that_was_away_follows_most_of_those_whom_it_knew() {
-    let few = |answered, known| Err(Undecided::TooFew { answered, known });
-    let cases: &[Case<Result<&[u8], Undecided>>] = &[
-        ("nobody answers", &[1, 2, 3], &[], few(1, 3)),
-        ("nothing changed", &[1, 2, 3], &[(2, &[1, 2, 3])], Ok(&[1, 2, 3])),
-        ("one came", &[1, 2, 3], &[(2, &[1, 2, 3, 4]), (3, &[1, 2, 3, 4])], Ok(&[1, 2, 3, 4])),
-        (
-            "one has not heard yet who came",
-            &[1, 2, 3],
-            &[(2, &[1, 2, 3, 4]), (3, &[1, 2, 3])],
-            Ok(&[1, 2, 3]),
-        ),
-        ("one went", &[1, 2, 9], &[(2, &[1, 2])], Ok(&[1, 2])),
-        (
-            "who went says that nothing changed",
-            &[1, 2, 9],
-            &[(2, &[1, 2]), (9, &[1, 2, 9])],
-            Ok(&[1, 2]),
-        ),
-        (
-            "who went denies the other",
-            &[1, 2, 9],
-            &[(2, &[1, 2]), (9, &[1, 9])],
-            Err(Undecided::Contradiction),
-        ),
-        (
-            "who went denies all, and brings friends",
-            &[1, 2, 3, 9],
-            &[(2, &[1, 2, 3]), (3, &[1, 2, 3]), (9, &[1, 9, 7, 8])],
-            Ok(&[1, 2, 3]),
-        ),
-        ("who went is alone with it", &[1, 2, 3, 9], &[(9, &[1, 9])], few(2, 4)),
-        ("a stranger's word is none", &[1, 2, 3], &[(7, &[1, 7])], few(1, 3)),
-        ("it asked itself, too", &[1, 2, 9], &[(1, &[1, 2, 9]), (2, &[1, 2])], Ok(&[1, 2])),
-        (
-            "it is a worker by now",
-            &[1, 2, 3],
-            &[(2, &[2, 3]), (3, &[2, 3])],
-            Err(Undecided::NotAManager),
-        ),
-    ];
-    for (case, voters, said, expected) in cases {
-        let voters: BTreeSet<_> = voters.iter().copied().map(id).collect();
-        let said: Vec<_> = said.iter().map(|(from, managers)| says(*from, managers)).collect();
-        let agreed = agreed(id(1), &voters, &said).map(|found| sorted(&found));
-        assert_eq!(agreed, expected.map(|numbers| sorted(&all(numbers))), "{case}");
-    }
-}
-
 fn sorted(managers: &[ListedManager]) -> Vec<u64> {
     let mut numbers: Vec<u64> = managers.iter().map(|one| one.raft_id).collect();
     numbers.sort_unstable();
@@ -136,9 +84,9 @@ fn a_removed_managers_friends_have_no_vote_once_the_others_are_back() {
 fn a_removed_manager_names_no_keys_for_the_others() {
     let as_nine = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
     let lie = Statement { from: id(9), managers: [1, 2, 3].map(as_nine).to_vec() };
-    let voters = BTreeSet::from([1, 2, 3, 9].map(id));
-    let agreed = agreed(id(1), &voters, &[lie.clone(), says(3, &[1, 2, 3])]).unwrap();
-    assert!(agreed.contains(&listed(2)), "2 does not answer: {agreed:?}");
+    let known = BTreeSet::from([1, 2, 3, 9].map(id));
+    let confirmed = confirmed(&known, &[lie.clone(), says(3, &[1, 2, 3])]);
+    assert!(confirmed.contains(&listed(2)), "2 does not answer: {confirmed:?}");
     // A worker that heard nobody else goes on asking those whom it knew.
     let known = all(&[2, 3, 9]);
     let misled = Remembered { managers: known.clone(), electors: known.clone() }.after(&[lie]);

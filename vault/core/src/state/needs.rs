@@ -78,6 +78,7 @@ impl State {
             | Action::AdmitNode(_)
             | Action::RenewNode(..)
             | Action::EndFormerKeys(..)
+            | Action::ChangeSeat(..)
             | Action::PlaceManager(..)
             | Action::DescribeNode(..)
             | Action::ForceNewCluster(_)

@@ -13,21 +13,9 @@ use crate::node::{
     Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
 };
 use crate::root::NodeTrust;
-use crate::roster::keeps_quorum;
 use crate::seal::Sealed;
+use crate::seat::Seat;
 use crate::time::Timestamp;
-
-/// What must be seen before a manager is believed that it is reached at an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PlaceProof {
-    /// Its record says so, or nothing speaks against it.
-    Nothing,
-    /// It answers there itself.
-    Answer,
-    /// It joins, and does not answer anywhere yet; but this other manager, whose record has the address, does not
-    /// answer there either.
-    SilenceOf(NodeId),
-}
 
 impl State {
     /// With a key and a token that are known, it is the same node again, which did not get the answer, or which asked
@@ -67,8 +55,11 @@ impl State {
         // A manager has every secret anyway, and is believed when it first says who it is.
         let is_asked_about = self.level() >= feature::RIGHTS && node.role == Role::Worker;
         let confirmed = is_asked_about.then(Confirmed::default);
-        let raft_id = raft_id(stamp, node.role);
-        let joined = Node { meta: stamp.meta(), raft_id, confirmed, ..node };
+        // No other entry has this index, so no Raft ID is ever used twice.
+        let raft_id = (node.role == Role::Manager).then_some(stamp.index);
+        // A rotation of the root waits for a node that is in the middle of joining.
+        let trust = NodeTrust { heard_secs: stamp.at.secs(), ..node.trust };
+        let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
         stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
         self.record_issued(stamp.at, &joined.certificate);
         self.nodes.insert(joined);
@@ -138,13 +129,15 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// A manager whose certificate had ended renews it, and nobody let it come back: all of them were off.
+    /// Notices that the whole cluster was off: a manager renews an expired certificate, although no
+    /// leader has missed it since before the expiry.
     fn notice_sleep(&mut self, at: Timestamp, node: &Node) {
         let now_secs = at.secs();
         let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
         let knows = cluster.level >= feature::RETURNS;
-        if knows && node.role == Role::Manager && last_secs < now_secs {
+        let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
+        if knows && node.role == Role::Manager && last_secs < now_secs && !was_missed {
             let woke_secs = cluster.roots.woke_secs;
             // Others of them follow within the time that one had. It began with the first.
             if may_return(node, woke_secs, now_secs).is_err() {
@@ -184,7 +177,8 @@ impl State {
         self.record_issued(stamp.at, &certificate);
         let engine = node.engine.as_ref().map(|_| Engine { request });
         let trust = NodeTrust { issuer, asked_secs: None, ..node.trust };
-        let node = Node { pins, certificate, certificate_end_secs, engine, trust, ..node };
+        let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
+        let node = Node { pins, certificate, certificate_end_secs, engine, trust, seat, ..node };
         self.change_node(stamp, node);
         Ok(Outcome::Done)
     }
@@ -302,35 +296,11 @@ impl State {
         if update.expected.is_some_and(|expected| expected != node.meta.version_index) {
             return Err(Refusal::OutOfSequence);
         }
-        let role = update.role.unwrap_or(node.role);
-        let raft_id = match (node.role, role) {
-            (Role::Worker, Role::Manager) if node.engine.is_some() => {
-                return Err(Refusal::NodeIsEngine { id: update.id });
-            }
-            (Role::Worker, Role::Manager) => raft_id(stamp, role),
-            (Role::Manager, Role::Worker) if self.managers().count() < 2 => {
-                return Err(Refusal::LastManager);
-            }
-            (Role::Manager, Role::Worker) if !self.may_lose(update.id) => {
-                return Err(Refusal::QuorumLoss);
-            }
-            (Role::Manager, Role::Worker) => None,
-            (Role::Worker, Role::Worker) | (Role::Manager, Role::Manager) => node.raft_id,
-        };
+        let role = update.role.unwrap_or_else(|| node.desired_role());
+        let node = self.with_desired_role(stamp, node, role)?;
         let availability = update.availability.unwrap_or(node.availability);
         let labels = update.labels.unwrap_or_else(|| node.labels.clone());
-        // Nobody hears of a former manager before it speaks as a worker.
-        let is_demoted = (node.role, role) == (Role::Manager, Role::Worker);
-        let status = if is_demoted { NodeStatus::Down } else { node.status };
-        if is_demoted {
-            self.lose_manager(stamp.index);
-            self.tokens.revoke_known(stamp.at, Some(Role::Manager));
-            self.revoke_certificates(stamp.at, update.id, Some(Role::Manager));
-        }
-        // As with managers that join: it has every secret anyway.
-        let is_promoted = (node.role, role) == (Role::Worker, Role::Manager);
-        let confirmed = node.confirmed.clone().filter(|_| !is_promoted);
-        let changed = Node { role, availability, labels, status, raft_id, confirmed, ..node };
+        let changed = Node { availability, labels, ..node };
         self.change_node(stamp, changed);
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
@@ -374,11 +344,16 @@ impl State {
             let fenced = Node {
                 role: Role::Worker,
                 raft_id: None,
+                seat: Seat::default(),
                 status: NodeStatus::Down,
                 pins: Vec::new(),
                 ..Node::clone(&other)
             };
             self.change_node(stamp, fenced);
+        }
+        if let Ok(own) = self.node_or_refuse(left) {
+            // This cancels a pending demotion. The caller admits a new peer key next.
+            self.nodes.insert(Node { seat: Seat::default(), ..own });
         }
         self.lose_manager(stamp.index);
         self.tokens.revoke_known(stamp.at, Some(Role::Manager));
@@ -437,29 +412,10 @@ impl State {
         self.nodes.values().filter(|node| node.role == Role::Manager)
     }
 
-    /// What it takes to believe a manager about its address. `None` if the node is no manager, as far as is known
-    /// here.
-    pub fn place_proof(&self, id: NodeId, addr: &str) -> Option<PlaceProof> {
-        let own = self.node(id).filter(|node| node.role == Role::Manager)?;
-        Some(match self.manager_at(id, addr) {
-            _ if own.addr == addr => PlaceProof::Nothing,
-            _ if !own.addr.is_empty() => PlaceProof::Answer,
-            Some(other) => PlaceProof::SilenceOf(other),
-            None => PlaceProof::Nothing,
-        })
-    }
-
     /// The manager besides this one whose record has an address.
     pub fn manager_at(&self, besides: NodeId, addr: &str) -> Option<NodeId> {
         let mut others = self.managers().filter(|node| node.id != besides);
         others.find(|node| node.addr == addr).map(|node| node.id)
-    }
-
-    /// Whether the managers still have a majority without this one, as far as the leader hears of them.
-    pub fn may_lose(&self, id: NodeId) -> bool {
-        let others = self.managers().filter(|node| node.id != id);
-        let answering = others.filter(|node| node.status == NodeStatus::Ready).count();
-        keeps_quorum(self.managers().count(), answering)
     }
 
     /// The node with this ID, or the only one whose host is called so or whose ID starts so. Names do not go before
@@ -489,7 +445,7 @@ impl State {
         found.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
     }
 
-    fn change_node(&mut self, stamp: &mut Stamp, mut node: Node) {
+    pub(super) fn change_node(&mut self, stamp: &mut Stamp, mut node: Node) {
         node.meta.version_index = stamp.index;
         node.meta.updated_at = stamp.at;
         self.put_node(stamp, node);
@@ -503,9 +459,4 @@ impl State {
         stamp.event_of(ObjectKind::Node, EventAction::Update, named, changes);
         self.nodes.insert(node);
     }
-}
-
-/// The index of the entry that makes a manager: no other entry has it.
-fn raft_id(stamp: &Stamp, role: Role) -> Option<u64> {
-    (role == Role::Manager).then_some(stamp.index)
 }

@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pki::identity::Claim;
-use pki::rollover::{self, Rollover};
-
 use super::{State, Tasks, Values};
 use crate::cluster::Cluster;
 use crate::driver::Driver;
@@ -97,16 +94,6 @@ impl State {
     /// One node.
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
-    }
-
-    /// Whether a node proves itself by a key that its record knows, or by one that such a key vouches for.
-    pub fn is_vouched_for(&self, claim: &Claim, rollovers: &[Rollover]) -> bool {
-        let node = NodeId::parse(&claim.node).ok().and_then(|id| self.node(id));
-        node.is_some_and(|node| {
-            let keys = node.pins.iter().map(|pin| pki::public::KeyDigest::from_bytes(pin.0));
-            let keys: Vec<_> = keys.collect();
-            rollover::follow(&keys, rollovers, (&claim.cluster, &claim.node), claim.key)
-        })
     }
 
     /// The last entry that changed which value some label points to.

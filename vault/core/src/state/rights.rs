@@ -181,7 +181,8 @@ impl State {
                 return needs_root(known.map(AsRef::as_ref), None);
             }
             Action::UpdateNode(update) => {
-                let is_same = |role| self.node(update.id).is_some_and(|node| node.role == role);
+                let is_same =
+                    |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
                 (!update.role.is_none_or(is_same))
                     .then_some("change the role of a node, because a manager has every secret")
             }
@@ -229,6 +230,7 @@ impl State {
             | Action::AdmitNode(_)
             | Action::RenewNode(..)
             | Action::EndFormerKeys(..)
+            | Action::ChangeSeat(..)
             | Action::PlaceManager(..)
             | Action::DescribeNode(..)
             | Action::ConfirmNode(..)

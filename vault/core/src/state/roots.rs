@@ -280,9 +280,12 @@ impl State {
         let patience_ends = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_over = matches!(outlook.step, rotation::Step::Finish(_));
         if is_over && now_secs < patience_ends && self.level() >= KEYS_END {
-            // Whoever has a copy of its old key could take a certificate by that still.
+            // A copy of a node's disk is of use until its old keys are dropped. Peer keys cannot
+            // change while a manager is down, so then there is no point in waiting for them.
+            let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
             let has_old_key = |node: &&Arc<Node>| {
-                node.pins.len() > 1 && (node.status == NodeStatus::Ready || Some(node.id) == leader)
+                (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())
+                    && (node.status == NodeStatus::Ready || Some(node.id) == leader)
             };
             let missing: Vec<_> =
                 self.nodes.values().filter(has_old_key).map(|one| one.id).collect();

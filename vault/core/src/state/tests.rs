@@ -98,6 +98,7 @@ pub(crate) fn create_cluster() -> Action {
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
+        seat: crate::seat::Seat::default(),
         pins: vec![KeyPin([1; 32])],
         certificate: "pem".into(),
         certificate_end_secs: 2_000_000_000,

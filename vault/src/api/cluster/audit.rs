@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use vault_core::id::NodeId;
 
-use super::callers::{caller, claim_of, recorded};
+use super::callers::caller;
 use crate::api::operator::audit_scan::scan;
 use crate::client::audit::{Files, Question};
 use crate::manager::Manager;
@@ -59,13 +59,6 @@ async fn relay(
 }
 
 impl Daemon {
-    /// This manager, for another one that calls. It answers without a majority, too.
-    pub(super) fn for_manager<T>(&self, request: &Request<T>) -> Result<Arc<Manager>, Status> {
-        let manager = self.manager()?;
-        recorded(claim_of(request).as_ref(), &manager.consensus().view().state)?;
-        Ok(manager)
-    }
-
     pub(super) async fn audit_page(
         &self,
         manager: &Manager,

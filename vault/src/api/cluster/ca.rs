@@ -11,7 +11,6 @@ use vault_core::feature::Level;
 use vault_core::id::NodeId;
 use vault_core::node::{Availability, KeyPin, Role};
 
-use super::callers;
 use crate::api::errors;
 use crate::manager::{AdmitError, Applicant, Manager};
 use crate::node::Daemon;
@@ -35,26 +34,6 @@ impl Ca for Daemon {
         let coffer_now_secs = clock::now().secs();
         let answer = swarmkit::GetRootCaCertificateResponse { certificate, coffer_now_secs };
         Ok(Response::new(answer))
-    }
-
-    async fn get_unlock_key(
-        &self,
-        request: Request<swarmkit::GetUnlockKeyRequest>,
-    ) -> Result<Response<swarmkit::GetUnlockKeyResponse>, Status> {
-        // No older view may speak for a manager that was demoted or removed meanwhile.
-        let (manager, view) = self.view().await?;
-        callers::recorded(callers::claim_of(&request).as_ref(), &view.state)?;
-        let cluster = view.state.cluster().ok_or_else(|| Status::unavailable("no cluster yet"))?;
-        let locked = manager.lock_of(cluster)?;
-        // No key: autolock is off.
-        Ok(Response::new(locked.map_or_else(Default::default, |locked| {
-            tracing::info!("the unlock key goes to a manager");
-            let index = u64::from(locked.version);
-            swarmkit::GetUnlockKeyResponse {
-                unlock_key: locked.key.expose().to_vec(),
-                version: Some(swarmkit::Version { index }),
-            }
-        })))
     }
 }
 
@@ -125,7 +104,7 @@ async fn issue_to(
             let (id, key) = (node_of(&claim)?, KeyPin(*claim.key.bytes()));
             manager.renew_expired(id, key, &asked.csr).await
         }
-        Proven::Nothing | Proven::Node(_) => {
+        Proven::Nothing | Proven::Node(_) | Proven::Peer(_) => {
             let level = Some(Level(asked.coffer_level)).filter(|level| *level >= Level::FIRST);
             let (request, token) = (asked.csr.as_slice(), asked.token.as_str());
             manager.admit(Applicant { request, token, availability, level }).await

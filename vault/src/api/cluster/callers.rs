@@ -8,6 +8,7 @@ use vault_core::id::NodeId;
 use vault_core::node::{KeyPin, Node, Role};
 use vault_core::state::State;
 
+use crate::manager::Manager;
 use crate::tls::peer::Proven;
 
 /// The node that calls, by what it proved.
@@ -29,6 +30,17 @@ pub(in crate::api) fn recorded<'a>(
         (is_proven && node.role == Role::Manager).then_some(node)
     });
     node.ok_or_else(|| Status::permission_denied("this node is no manager"))
+}
+
+/// Returns the member that calls on the peer link, unless this state has applied its removal.
+pub(in crate::api) fn member<T>(
+    request: &Request<T>,
+    manager: &Manager,
+    state: &State,
+) -> Result<NodeId, Status> {
+    let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+    let member = key.and_then(|key| manager.member_with(key, state));
+    member.ok_or_else(|| Status::permission_denied("the caller is not a member of Raft"))
 }
 
 /// What the caller proved that it is.

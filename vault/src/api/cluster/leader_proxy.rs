@@ -118,7 +118,7 @@ pub(in crate::api) async fn answer(
             return Ok(Asked::Leader(Spliced { node, leader, said, leader_id: to.id }));
         }
     }
-    let config = tls.server_for(start.client_hello().alpn());
+    let config = tls.server_for(&start.client_hello()).ok_or(io::ErrorKind::Unsupported)?;
     let mut stream = start.into_stream(config).await?;
     stream.get_mut().0.bytes_left = None;
     Ok(Asked::Here(Box::new(stream)))
@@ -141,7 +141,7 @@ fn elsewhere(daemon: &Weak<Daemon>) -> Option<Leader> {
     let manager = daemon.upgrade()?.manager().ok()?;
     let standing = manager.consensus().standing();
     let leader = standing.leader_member().filter(|_| !standing.is_leader)?;
-    let addr = manager.dialer().place_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
+    let addr = manager.dialer().address_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
     // No manager goes back to a version that does not know the cluster's level.
     let reads_origin = manager.consensus().view().state.level() >= TELLS_ORIGIN;
     Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()?, reads_origin })

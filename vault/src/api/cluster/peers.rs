@@ -9,17 +9,17 @@ use vault_core::feature::Level;
 use vault_core::id::ServiceId;
 use vault_core::limits::HOST_BYTES_MAX;
 use vault_core::manager_list::ListedManager;
-use vault_core::node::is_one_word;
+use vault_core::node::{KeyPin, Node, is_one_word};
+use vault_core::seat::SeatChange;
 
-use super::callers::{caller, claim_of, recorded};
-use super::{audit, reports};
+use super::callers::{claim_of, member, recorded};
+use super::{audit, ca, reports};
 use crate::api::operator::logs;
-use crate::client::peers::{carried_from, carried_to, listed_to, rollovers_from};
-use crate::controllers::manager_address;
+use crate::client::peers::{listed_to, members_to};
+use crate::manager::Manager;
 use crate::node::Daemon;
 use crate::os::clock;
-use crate::os::simulation;
-use crate::tls::trusted_managers::Trust;
+use crate::raft::{View, carried_to};
 
 #[tonic::async_trait]
 impl Managers for Daemon {
@@ -27,53 +27,30 @@ impl Managers for Daemon {
         &self,
         request: Request<v1::AdmitRequest>,
     ) -> Result<Response<v1::AdmitResponse>, Status> {
-        let (id, claim) = (caller(&request)?, claim_of(&request));
-        let asked = request.into_inner();
-        let manager = self.manager()?;
-        let is_recorded = recorded(claim.as_ref(), &manager.consensus().view().state).is_ok();
-        if !is_recorded {
-            // The gate lets in whoever the root vouches for. Its record may not be here yet.
-            let view = manager.read().await?;
-            recorded(claim.as_ref(), &view.state)?;
-        }
-        let addr = crate::os::address::parse(&asked.addr, 0)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if [&asked.hostname, &asked.engine_version].into_iter().any(|text| !is_one_word(text)) {
-            return Err(Status::invalid_argument(format!(
-                "host name and version are printable ASCII of 1 to {HOST_BYTES_MAX} bytes"
-            )));
-        }
-        // Before it is in its record: until this manager calls it there, there may be no majority to write it.
-        if is_recorded {
-            manager_address::believe(&manager, id, &addr.to_string()).await?;
-        }
-        let view = manager.read().await?;
-        let node = recorded(claim.as_ref(), &view.state)?;
-        let raft_id = node.raft_id;
-        let raft_id =
-            raft_id.ok_or_else(|| Status::permission_denied("this node is no manager"))?;
-        let place = ManagerPlace {
-            addr: addr.to_string(),
-            hostname: asked.hostname,
-            engine_version: asked.engine_version,
-            level: Level(asked.level.max(Level::FIRST.0)),
-            machine: None,
-        };
-        if place.level < view.state.level() {
-            return Err(Status::failed_precondition(format!(
-                "this cluster is at feature level {}, and cofferd {} knows {}: join with a newer cofferd",
-                view.state.level(),
-                place.engine_version,
-                place.level
-            )));
-        }
+        let (manager, view) = self.view().await?;
+        let node = recorded(claim_of(&request).as_ref(), &view.state)?;
+        let place = parse_place(request.get_ref())?;
+        let raft_id = require_admissible(&manager, &view, node, &place).await?;
+        let key = parse_pin(&request.get_ref().peer_key)?;
         if !place.is_known_of(node) {
-            manager.act(Action::PlaceManager(id, place)).await?;
+            manager.act(Action::PlaceManager(node.id, place)).await?;
         }
+        let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
+        manager.act(Action::ChangeSeat(node.id, raft_id, admit)).await?;
+        // In this order, so that a node whose demotion has finished gets no key made after it.
+        let keys = manager.keys().carried();
+        let view = manager.read().await?;
+        let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
+        let locked = manager.lock_of(cluster.ok_or_else(being_demoted)?)?;
+        tracing::info!(node = %node.id, "admitted a manager and sent it the keys");
         Ok(Response::new(v1::AdmitResponse {
             cluster_id: manager.membership().cluster.to_string(),
             raft_id,
             recovery_epoch: manager.membership().recovery_epoch,
+            membership: Some(members_to(&view.members())),
+            keys: carried_to(&keys),
+            lock_version: locked.as_ref().map_or(0, |locked| locked.version),
+            unlock_key: locked.map_or_else(Vec::new, |locked| locked.key.expose().to_vec()),
         }))
     }
 
@@ -83,19 +60,13 @@ impl Managers for Daemon {
         request: Request<v1::ListManagersRequest>,
     ) -> Result<Response<v1::ListManagersResponse>, Status> {
         let manager = self.manager()?;
-        let (consensus, claim) = (manager.consensus(), claim_of(&request));
-        let state = consensus.view().state;
-        let rollovers = rollovers_from(&request.into_inner().rollovers);
-        if !claim.is_some_and(|claim| state.is_vouched_for(&claim, &rollovers)) {
+        let key = claim_of(&request).map(|claim| KeyPin(*claim.key.bytes()));
+        let state = manager.consensus().view().state;
+        if key.is_none_or(|key| state.node_with_key(key).is_none()) {
             return Err(Status::permission_denied("this node's key is not known here"));
         }
-        let managers = match consensus.trusted().trust() {
-            Trust::Told(told) => told.iter().map(listed_to).collect(),
-            Trust::Nobody | Trust::Records => {
-                let managers = state.managers().filter_map(|node| ListedManager::of(node));
-                managers.map(|one| listed_to(&one)).collect()
-            }
-        };
+        let managers = state.managers().filter_map(|node| ListedManager::of(node));
+        let managers = managers.map(|one| listed_to(&one)).collect();
         let own = manager.locking().read_rollovers();
         let rollovers = own.iter().map(Rollover::encode).collect();
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
@@ -105,40 +76,39 @@ impl Managers for Daemon {
         &self,
         request: Request<v1::KeyringRequest>,
     ) -> Result<Response<v1::KeyringResponse>, Status> {
-        // No older view may speak for a manager that was demoted or removed meanwhile.
+        // The keys first, and then a linearizable read: a manager that lags behind may have a key
+        // that was made after the caller's removal.
+        let keys = self.manager()?.keys().carried();
         let (manager, view) = self.view().await?;
-        let node = recorded(claim_of(&request).as_ref(), &view.state)?;
-        tracing::info!(node = %node.id, "the data keys go to a manager");
-        let keys = carried_to(&manager.keys().carried());
-        Ok(Response::new(v1::KeyringResponse { keys }))
+        let node = member(&request, &manager, &view.state)?;
+        tracing::info!(%node, "sending the data keys to a manager");
+        Ok(Response::new(v1::KeyringResponse { keys: carried_to(&keys) }))
     }
 
-    async fn keep_keys(
+    async fn renew(
         &self,
-        request: Request<v1::KeepKeysRequest>,
-    ) -> Result<Response<v1::KeepKeysResponse>, Status> {
-        let manager = self.manager()?;
-        // Whoever is too new for what is known here asks again.
-        recorded(claim_of(&request).as_ref(), &manager.consensus().view().state)?;
-        let keys = carried_from(request.into_inner().keys)?;
-        let kept = simulation::blocking(move || manager.keys().take(&keys)).await;
-        kept.map_err(|error| Status::internal(error.to_string()))?
-            .map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(v1::KeepKeysResponse {}))
+        request: Request<v1::RenewManagerRequest>,
+    ) -> Result<Response<v1::RenewManagerResponse>, Status> {
+        let (manager, view) = self.view().await?;
+        let id = member(&request, &manager, &view.state)?;
+        let v1::RenewManagerRequest { request, key_in_use } = request.into_inner();
+        let renewed = manager.renew(id, parse_pin(&key_in_use)?, &request).await;
+        renewed.map_err(|error| ca::of_admit(&error))?;
+        Ok(Response::new(v1::RenewManagerResponse {}))
     }
 
     async fn report(
         &self,
-        request: Request<v1::ReportRequest>,
+        _request: Request<v1::ReportRequest>,
     ) -> Result<Response<v1::ReportResponse>, Status> {
-        Ok(Response::new(reports::answer(self, &request)?))
+        Ok(Response::new(reports::report(&*self.manager()?)))
     }
 
     async fn read_audit(
         &self,
         request: Request<v1::AuditPageRequest>,
     ) -> Result<Response<v1::AuditPage>, Status> {
-        let manager = self.for_manager(&request)?;
+        let manager = self.manager()?;
         Ok(Response::new(self.audit_page(&manager, request.into_inner()).await?))
     }
 
@@ -146,15 +116,15 @@ impl Managers for Daemon {
         &self,
         request: Request<v1::CheckAuditRequest>,
     ) -> Result<Response<v1::CheckAuditResponse>, Status> {
-        let manager = self.for_manager(&request)?;
+        let manager = self.manager()?;
         Ok(Response::new(audit::check(manager, request.into_inner().numbers).await?))
     }
 
     async fn publish_audit(
         &self,
-        request: Request<v1::PublishAuditRequest>,
+        _request: Request<v1::PublishAuditRequest>,
     ) -> Result<Response<v1::PublishAuditResponse>, Status> {
-        let published = self.for_manager(&request)?.publish_audit().await;
+        let published = self.manager()?.publish_audit().await;
         published.map_err(|error| Status::unavailable(crate::os::error_chain::chain(&error)))?;
         Ok(Response::new(v1::PublishAuditResponse {}))
     }
@@ -166,7 +136,7 @@ impl Managers for Daemon {
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view) = self.view().await?;
-        recorded(claim_of(&request).as_ref(), &view.state)?;
+        member(&request, &manager, &view.state)?;
         let asked = request.into_inner();
         let service = ServiceId::parse(&asked.reference);
         let service = service.map_err(|_| Status::invalid_argument("not the ID of a service"))?;
@@ -185,4 +155,66 @@ impl Managers for Daemon {
             served_keys: manager.meters().clients.served_keys(),
         }))
     }
+}
+
+fn parse_pin(bytes: &[u8]) -> Result<KeyPin, Status> {
+    bytes.try_into().map(KeyPin).map_err(|_| Status::invalid_argument("expected a key digest"))
+}
+
+fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerPlace, Status> {
+    let addr = crate::os::address::parse(&request.addr, 0)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
+        return Err(Status::invalid_argument(format!(
+            "host name and version are printable ASCII of 1 to {HOST_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(ManagerPlace {
+        addr: addr.to_string(),
+        hostname: request.hostname.clone(),
+        engine_version: request.engine_version.clone(),
+        level: Level(request.level.max(Level::FIRST.0)),
+        machine: None,
+    })
+}
+
+fn being_demoted() -> Status {
+    Status::failed_precondition("this node is being demoted")
+}
+
+/// Returns the Raft ID of a node that may be admitted at this address.
+async fn require_admissible(
+    manager: &Manager,
+    view: &View,
+    node: &Node,
+    place: &ManagerPlace,
+) -> Result<u64, Status> {
+    let raft_id =
+        node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(being_demoted)?;
+    if view.members().members.iter().any(|member| member.raft_id == raft_id) {
+        // It would return with an empty log under a Raft ID that has acknowledged entries.
+        return Err(Status::failed_precondition(format!(
+            "node {0} is a manager already. If it lost its files, run on a manager: coffer node demote {0}",
+            node.id
+        )));
+    }
+    if place.level < view.state.level() {
+        return Err(Status::failed_precondition(format!(
+            "this cluster is at feature level {}, and cofferd {} knows {}: join with a newer cofferd",
+            view.state.level(),
+            place.engine_version,
+            place.level
+        )));
+    }
+    let other = view.state.manager_at(node.id, &place.addr);
+    if let Some(other) = other.and_then(|id| view.state.node(id))
+        && other.seat.peer_key.is_some()
+        && manager.key_at(&place.addr).await.is_some_and(|key| other.seat.keys().contains(&key))
+    {
+        return Err(Status::failed_precondition(format!(
+            "{} is the address of manager {}. Give each manager its own --advertise-addr",
+            place.addr, other.id
+        )));
+    }
+    Ok(raft_id)
 }

@@ -124,7 +124,7 @@ async fn distant(
             tail: range.tail,
             since: i64::try_from(range.since).unwrap_or(i64::MAX),
         };
-        let asking = peers::logs(manager.dialer(), &node.addr, node.id.as_str(), asked);
+        let asking = peers::logs(manager.dialer(), node.id.as_str(), asked);
         let answered = timeout(WORKER_CALL_MAX, asking).await;
         let answered =
             answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));

@@ -11,15 +11,9 @@ use vault_core::node::{Availability, Confirmed, Node, Role, is_one_word};
 
 use super::tokens;
 use crate::api::{convert, errors};
-use crate::manager::{Manager, Reenrolled};
+use crate::manager::Reenrolled;
 use crate::node::{Daemon, NodeChange};
 use crate::raft::View;
-
-/// The ID of the node that leads, where it is known.
-fn leader(manager: &Manager) -> String {
-    let standing = manager.consensus().standing();
-    standing.leader_member().map_or_else(String::new, |member| member.node_id.clone())
-}
 
 /// The node that a reference names.
 pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Node>, Status> {
@@ -33,9 +27,9 @@ impl Nodes for Daemon {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let leader = leader(&manager);
+        let standing = manager.consensus().standing();
         Ok(Response::new(v1::ListNodesResponse {
-            nodes: view.state.nodes().map(|node| convert::node(node, &leader)).collect(),
+            nodes: view.state.nodes().map(|node| convert::node(node, &standing)).collect(),
             self_id: manager.node_id().to_string(),
             index: view.state.index(),
         }))
@@ -51,8 +45,11 @@ impl Nodes for Daemon {
             reference = manager.node_id().to_string();
         }
         let node = find(&view, &reference)?;
+        let obstacle = manager.role_obstacle(node.id).await;
+        let role_obstacle = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
+        let shown = convert::node(node, &manager.consensus().standing());
         let answer = v1::InspectNodeResponse {
-            node: Some(convert::node(node, &leader(&manager))),
+            node: Some(v1::Node { role_obstacle, ..shown }),
             index: view.state.index(),
         };
         Ok(convert::touching(answer, vec![node.id.object()]))
@@ -79,7 +76,7 @@ impl Nodes for Daemon {
             label_rm: wire.label_rm,
             expected: wire.expected,
         };
-        let index = self.update_node(context, &wire.reference, change).await?.index;
+        let index = Box::pin(self.update_node(context, &wire.reference, change)).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 

@@ -49,10 +49,14 @@ impl Roots for Daemon {
             is_compromised: wire.compromised,
         };
         let manager = self.manager()?;
+        let mut demoted = Vec::new();
+        if wanted.is_compromised {
+            demoted = self.demote_silent_voters(&context).await?;
+        }
         let begun = manager.rotate_root(context, &wanted).await;
         let rotation = begun.map_err(|error| of_root(&error))?;
         let index = manager.consensus().view().state.index();
-        Ok(Response::new(v1::RotateRootResponse { rotation, index }))
+        Ok(Response::new(v1::RotateRootResponse { rotation, index, demoted }))
     }
 
     async fn status(

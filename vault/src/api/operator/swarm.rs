@@ -120,8 +120,9 @@ impl Swarm for Daemon {
     ) -> Result<Response<LeaveResponse>, Status> {
         let is_owner = convert::is_owner(&request);
         let is_forced = request.into_inner().force;
-        self.leave(is_forced, is_owner).await.map_err(|error| errors::of_leave(&error))?;
-        Ok(Response::new(LeaveResponse {}))
+        let left = self.leave(is_forced, is_owner).await;
+        let is_removed = left.map_err(|error| errors::of_leave(&error))?;
+        Ok(Response::new(LeaveResponse { is_still_listed: !is_removed }))
     }
 
     async fn rotate_token(
@@ -334,8 +335,8 @@ fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Sta
 fn remains_of(prospect: Prospect) -> RemainsFound {
     let Prospect { term, last_index, at, others } = prospect;
     let asked = others.into_iter().map(|one| {
-        let Asked { node_id, hostname, addr, answers, has_leader, is_stranger } = one;
-        ManagerAsked { node_id, hostname, addr, answers, has_leader, is_stranger }
+        let Asked { node_id, hostname, addr, answers, is_stranger } = one;
+        ManagerAsked { node_id, hostname, addr, answers, is_stranger }
     });
     RemainsFound {
         term,

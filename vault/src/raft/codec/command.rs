@@ -144,6 +144,9 @@ fn action_to(action: &Action) -> Stored {
         Action::DescribeNode(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
         Action::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         Action::Reenroll(id, until_secs) => Stored::LetReturn(node::return_to(*id, *until_secs)),
+        Action::ChangeSeat(id, raft_id, change) => {
+            Stored::ChangeSeat(super::seat::change_to(*id, *raft_id, *change))
+        }
         Action::UpdateNode(update) => Stored::UpdateNode(node::update_to(update)),
         Action::ConfirmNode(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
         Action::RemoveNode(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
@@ -277,6 +280,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::DescribeNode(said) => node::said_from(said)?,
         Stored::RequestRenewal(id) => Action::RequestRenewal(NodeId::parse(&id)?),
         Stored::LetReturn(one) => Action::Reenroll(NodeId::parse(&one.id)?, one.until_secs),
+        Stored::ChangeSeat(change) => super::seat::change_from(change)?,
         Stored::UpdateNode(update) => Action::UpdateNode(node::update_from(update)?),
         Stored::ConfirmNode(one) => node::confirmation_from(one)?,
         Stored::RemoveNode(one) => Action::RemoveNode(NodeId::parse(&one.id)?, one.force),

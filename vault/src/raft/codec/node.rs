@@ -13,7 +13,7 @@ use vault_core::seal::Sealed;
 use vault_core::time::Timestamp;
 
 use super::common::{meta_from, meta_to, pin_from, role_from, role_to, sealed_to};
-use super::{CodecError, level_to, needed, root};
+use super::{CodecError, level_to, needed, root, seat};
 
 fn availability_to(availability: Availability) -> u32 {
     match availability {
@@ -129,6 +129,7 @@ pub(super) fn node_to(node: &Node) -> stored::Node {
         labels: node.labels.as_map().clone(),
         status: status_to(node.status),
         raft_id: node.raft_id.unwrap_or(0),
+        seat: seat::seat_to(node.seat),
         pins: node.pins.iter().map(|pin| pin.0.to_vec()).collect(),
         certificate: node.certificate.clone(),
         certificate_end_secs: node.certificate_end_secs,
@@ -158,6 +159,7 @@ pub(super) fn node_from(node: stored::Node) -> Result<Node, CodecError> {
         labels: Labels::parse(node.labels)?,
         status: status_from(node.status)?,
         raft_id: (node.raft_id != 0).then_some(node.raft_id),
+        seat: seat::seat_from(node.seat)?,
         pins: pins.collect::<Result<_, _>>()?,
         certificate: node.certificate,
         certificate_end_secs: node.certificate_end_secs,

@@ -128,6 +128,7 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::NodeIsManager { id } => StoredRefusal::NodeIsManager(id.to_string()),
         Refusal::NodeIsNotDown { id } => StoredRefusal::NodeIsNotDown(id.to_string()),
         Refusal::NodesTooMany { max } => StoredRefusal::NodesTooMany(size_to(*max)),
+        Refusal::DemotionUnderWay { id } => StoredRefusal::DemotionUnderWay(id.to_string()),
         Refusal::QuorumLoss => StoredRefusal::QuorumLoss(stored::Blank {}),
         Refusal::NoLabel { key } => StoredRefusal::NoLabel(key.clone()),
         Refusal::RoleChanged { id } => StoredRefusal::RoleChanged(id.to_string()),
@@ -241,6 +242,9 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: NodeId::parse(&id)? },
         StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: NodeId::parse(&id)? },
         StoredRefusal::NodesTooMany(max) => Refusal::NodesTooMany { max: size_from("nodes", max)? },
+        StoredRefusal::DemotionUnderWay(id) => {
+            Refusal::DemotionUnderWay { id: NodeId::parse(&id)? }
+        }
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
         StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: NodeId::parse(&id)? },

@@ -94,6 +94,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             labels: Labels::default(),
             status: NodeStatus::Unknown,
             raft_id: None,
+            seat: vault_core::seat::Seat::default(),
             pins: Vec::new(),
             certificate: String::new(),
             certificate_end_secs: 0,
@@ -330,7 +331,8 @@ fn payload(action: Action) -> Payload {
 
 #[test]
 fn every_payload_reads_as_it_was_written_and_is_written_as_it_always_was() {
-    let member = Member { node_id: "n".into(), addr: "192.0.2.1:2377".into() };
+    let keys = vec![KeyPin([7; 32])];
+    let member = Member { node_id: "n".into(), addr: "192.0.2.1:2377".into(), keys };
     let members = BTreeMap::from([(1, member)]);
     let membership = Membership::new(vec![BTreeSet::from([1])], members).unwrap();
     let commands = actions()

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
@@ -30,6 +30,7 @@ use crate::os::simulation;
 use crate::raft::codec::{self, CodecError};
 use crate::raft::machine::{Snapshot, SnapshotFile};
 use crate::raft::types::{Member, Types, Vote};
+use crate::storage::keys::Keys;
 use crate::tls::{Dialer, Lane};
 
 /// How long one waits who could not be reached, before the log is offered again.
@@ -40,6 +41,8 @@ const AGAIN_AFTER: Duration = Duration::from_millis(100);
 pub(in crate::raft) struct Peers {
     pub own: Envelope,
     pub dialer: Arc<Dialer>,
+    /// Sent ahead of entries and snapshots, so that a majority has the key of whatever is committed.
+    pub keys: Arc<Keys>,
     pub late: Late,
 }
 
@@ -66,10 +69,13 @@ pub(in crate::raft) enum ForwardError {
 }
 
 impl Peers {
-    fn client(&self, member: &Member, lane: Lane) -> RaftClient<Channel> {
-        let channel = self.dialer.channel(&member.addr, &member.node_id, lane);
+    fn client(&self, member: &Member, lane: Lane) -> Result<RaftClient<Channel>, Status> {
+        if !self.dialer.is_raft_started() {
+            return Err(Status::unavailable("this manager is starting"));
+        }
+        let channel = self.dialer.channel(&member.node_id, lane);
         let client = RaftClient::new(channel).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        Ok(client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
     /// Has the leader take a command.
@@ -79,7 +85,7 @@ impl Peers {
         leader: &Member,
         command: &Command,
     ) -> Result<(u64, Outcome), ForwardError> {
-        let mut client = self.client(leader, Lane::Calls);
+        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotTaken)?;
         let message = v1::ProposeRequest { command: Some(codec::command_to(command)) };
         let call = client.propose(self.own.request(target, message));
         let patience = Duration::from_millis(FORWARD_MS_MAX);
@@ -95,7 +101,7 @@ impl Peers {
         target: u64,
         leader: &Member,
     ) -> Result<u64, ForwardError> {
-        let mut client = self.client(leader, Lane::Calls);
+        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotTaken)?;
         let call = client.read_index(self.own.request(target, v1::ReadIndexRequest {}));
         let patience = Duration::from_millis(FORWARD_MS_MAX);
         let answer = timeout(patience, call).await.map_err(|_| ForwardError::NotTaken)?;
@@ -157,8 +163,8 @@ fn garbled(error: &CodecError) -> RPCError<Types> {
 }
 
 impl Peer {
-    fn client(&self, lane: Lane) -> RaftClient<Channel> {
-        self.peers.client(&self.member, lane)
+    fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, Unreachable<Types>> {
+        self.peers.client(&self.member, lane).map_err(|status| unreachable(&status))
     }
 
     async fn append_one(
@@ -166,7 +172,7 @@ impl Peer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Appended {
-        let mut client = self.client(self.lane);
+        let mut client = self.client(self.lane)?;
         let message = wire::append_to(&request);
         let call = client.heartbeat(self.peers.own.request(self.target, message));
         let answer = in_time(option, call).await?;
@@ -179,7 +185,7 @@ impl Peer {
         is_rehearsal: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(Lane::Pulse);
+        let mut client = self.client(Lane::Pulse)?;
         let message = wire::ask_to(&request, is_rehearsal);
         let call = client.vote(self.peers.own.request(self.target, message));
         let answer = in_time(option, call).await?;
@@ -237,12 +243,18 @@ impl RaftNetworkV2<Types> for Peer {
                 return Ok(futures_util::stream::empty().boxed());
             };
             let input = futures_util::stream::once(std::future::ready(first)).chain(input);
-            let mut client = peer.client(Lane::Log);
+            let mut client = peer.client(Lane::Log)?;
             let sent = peer.peers.late.stream();
             let answered = sent.clone();
+            let (keys, mut last_ring) = (Arc::clone(&peer.peers.keys), Weak::new());
             let messages = input.map(move |request| {
                 sent.sent();
-                wire::append_to(&request)
+                let mut message = wire::append_to(&request);
+                let ring = Arc::downgrade(&keys.ring());
+                if !message.entries.is_empty() && !ring.ptr_eq(&last_ring) {
+                    (message.keys, last_ring) = (wire::carried_to(&keys.carried()), ring);
+                }
+                message
             });
             let call = client.append(peer.peers.own.request(peer.target, messages));
             let answers = call.await.map_err(|status| failed(&status))?.into_inner();
@@ -278,8 +290,9 @@ impl RaftNetworkV2<Types> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let mut client = self.client(Lane::Snapshot);
-        let head = wire::meta_to(&vote, &snapshot.meta);
+        let mut client = self.client(Lane::Snapshot)?;
+        let keys = wire::carried_to(&self.peers.keys.carried());
+        let head = v1::RaftSnapshotHead { keys, ..wire::meta_to(&vote, &snapshot.meta) };
         let pieces = pieces(head, snapshot.snapshot);
         let sending = client.snapshot(self.peers.own.request(self.target, pieces));
         tokio::select! {
@@ -299,7 +312,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(Lane::Pulse);
+        let mut client = self.client(Lane::Pulse)?;
         let message = wire::hand_over_to(&request);
         let call = client.hand_over(self.peers.own.request(self.target, message));
         if in_time(option, call).await?.taken {

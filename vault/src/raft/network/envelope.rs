@@ -5,8 +5,8 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Status};
 use vault_core::id::ClusterId;
 
-use crate::storage::recovery_epoch::{CLUSTER, EPOCH};
-
+const CLUSTER: &str = "coffer-cluster";
+const EPOCH: &str = "coffer-epoch";
 const FROM: &str = "coffer-from";
 const TO: &str = "coffer-to";
 

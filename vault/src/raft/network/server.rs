@@ -13,7 +13,7 @@ use proto::v1;
 use proto::v1::raft_server::Raft as RaftCalls;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 use vault_core::feature::Level;
 use vault_core::id::NodeId;
 use vault_core::limits::SNAPSHOT_FILE_BYTES_MAX;
@@ -26,6 +26,7 @@ use super::late::Late;
 use super::wire;
 use crate::os::clock::Stamps;
 use crate::os::entropy;
+use crate::os::error_chain::chain;
 use crate::os::simulation;
 use crate::raft::codec::{self, CodecError};
 use crate::raft::machine::{DRAFT_SUFFIX, Draft, Machine, Snapshot, SnapshotFile, View, read_view};
@@ -33,9 +34,8 @@ use crate::raft::types::{Proposal, Types, log_id};
 use crate::storage::folder::Folder;
 use crate::storage::keys::Keys;
 use crate::storage::log::Position;
-use crate::storage::snapshot;
+use crate::tls::Dialer;
 use crate::tls::peer::Proven;
-use crate::tls::trusted_managers::TrustedManagers;
 
 /// Appends of one stream that wait for Raft; the sender waits beyond.
 const APPENDS_WAITING: usize = 16;
@@ -70,7 +70,6 @@ pub struct Door {
     pub(in crate::raft) own: Envelope,
     /// Where a snapshot is put down while it comes in.
     pub(in crate::raft) snapshots: Arc<dyn Folder>,
-    /// A snapshot under a key that is not here is not taken before the key is.
     pub(in crate::raft) keys: Arc<Keys>,
     /// The leader's time, for commands that were handed on.
     pub(in crate::raft) stamps: Arc<Stamps>,
@@ -79,7 +78,14 @@ pub struct Door {
     pub(in crate::raft) heard: Heard,
     pub(in crate::raft) late: Late,
     /// From whom calls are taken.
-    pub(in crate::raft) trusted: TrustedManagers,
+    pub(in crate::raft) dialer: Arc<Dialer>,
+}
+
+/// The manager that made a call.
+#[derive(Clone, Copy)]
+struct Sender {
+    raft_id: u64,
+    key: KeyPin,
 }
 
 fn garbled(error: CodecError) -> Status {
@@ -92,20 +98,59 @@ fn ended(error: impl std::fmt::Display) -> Status {
 }
 
 impl Door {
-    /// From whom a call is: Raft ID, node ID and key are those of one manager that is trusted here.
-    fn enter<T>(&self, request: &Request<T>) -> Result<u64, Status> {
-        let from = self.own.open(request.metadata())?;
-        let claim = request.extensions().get::<Proven>().and_then(Proven::node);
-        let claim = claim.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
-        #[cfg(debug_assertions)]
-        if planted::on(Bug::RemovedMemberBelieved) || planted::on(Bug::DemotedMemberBelieved) {
-            return Ok(from);
+    /// Returns the caller, provided that it is the member that it claims to be.
+    fn enter<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
+        let raft_id = self.own.open(request.metadata())?;
+        let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+        let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
+        if !self.dialer.is_raft_started() {
+            return Err(Status::unavailable("this manager is starting"));
         }
-        match self.trusted.raft_id(claim) {
-            Some(known) if known == from => Ok(from),
-            Some(_) => Err(Status::permission_denied("the certificate is another manager's")),
-            None => Err(Status::permission_denied("the caller is no manager that is known here")),
+        let sender = Sender { raft_id, key };
+        self.member(sender)?;
+        Ok(sender)
+    }
+
+    /// Returns the node ID of a sender. Streams ask again for each message, because a member may be
+    /// removed or change its key while they are open.
+    fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
+        match self.dialer.peer_with(sender.key) {
+            Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
+            #[cfg(debug_assertions)]
+            _ if planted::on(Bug::RemovedMemberBelieved)
+                || planted::on(Bug::DemotedMemberBelieved) =>
+            {
+                Ok(None)
+            }
+            Some(_) => Err(Status::permission_denied("the peer key is another manager's")),
+            None => Err(Status::permission_denied("the caller is not a member of Raft")),
         }
+    }
+
+    /// Flushes the keys that the leader sent ahead of entries or a snapshot.
+    async fn take_keys(&self, sent: Vec<v1::DataKey>) -> Result<(), Status> {
+        if sent.is_empty() {
+            return Ok(());
+        }
+        let (sent, keys) = (wire::carried_from(sent)?, Arc::clone(&self.keys));
+        let in_use = self.views.borrow().state.epoch();
+        let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
+        taken.map_err(ended)?.map_err(|error| Status::internal(chain(&error)))
+    }
+
+    /// Checks one request of an append stream, and takes its keys.
+    async fn accept(
+        &self,
+        from: Sender,
+        mut request: v1::RaftAppendRequest,
+    ) -> Result<AppendEntriesRequest<Types>, Status> {
+        self.member(from)?;
+        speaks_for(from, request.vote.as_ref())?;
+        self.heard.now();
+        let keys = std::mem::take(&mut request.keys);
+        let append = wire::append_from(request).map_err(garbled)?;
+        self.take_keys(keys).await?;
+        Ok(append)
     }
 
     /// The same for a call that speaks for a vote. Nobody votes or leads in another's name.
@@ -115,8 +160,8 @@ impl Door {
 }
 
 /// Whether a vote is that of the manager that shows it.
-fn speaks_for(from: u64, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
-    if vote.is_none_or(|vote| vote.node == from) {
+fn speaks_for(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
+    if vote.is_none_or(|vote| vote.node == from.raft_id) {
         Ok(())
     } else {
         Err(Status::permission_denied("the vote is another manager's"))
@@ -179,7 +224,7 @@ impl RaftCalls for Door {
     ) -> Result<Response<Appended>, Status> {
         let from = self.enter(&request)?;
         let (sender, appends) = mpsc::channel::<AppendEntriesRequest<Types>>(APPENDS_WAITING);
-        tokio::spawn(read_appends(from, request.into_inner(), sender, self.heard.clone()));
+        tokio::spawn(read_appends(self.clone(), from, request.into_inner(), sender));
         let answers = self.raft.stream_append(ReceiverStream::new(appends));
         let answers = answers.map(|answer| match answer {
             Ok(result) => Ok(wire::appended_to(&result)),
@@ -195,18 +240,15 @@ impl RaftCalls for Door {
         let from = self.enter(&request)?;
         let mut pieces = request.into_inner();
         let first = pieces.message().await?.and_then(|piece| piece.piece);
-        let Some(v1::raft_snapshot_piece::Piece::Head(head)) = first else {
+        let Some(v1::raft_snapshot_piece::Piece::Head(mut head)) = first else {
             return Err(Status::invalid_argument("a snapshot starts with its head"));
         };
         speaks_for(from, head.vote.as_ref())?;
+        let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::meta_from(head).map_err(garbled)?;
+        self.take_keys(keys).await?;
         let incoming = Incoming::new(&self.snapshots);
         incoming.fill(&mut pieces).await?;
-        let epoch = snapshot::epoch_of(self.snapshots.as_ref(), incoming.0.name());
-        let epoch = epoch.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
-        if !self.keys.has_or_misses(epoch) {
-            return Err(Status::unavailable(format!("no data key of epoch {} here yet", epoch.0)));
-        }
         // All of it is read before Raft sees it: one that Raft cannot take up would end this manager.
         let view = self.read_whole(incoming.0.name()).await?;
         if view.meta() != meta {
@@ -216,6 +258,7 @@ impl RaftCalls for Door {
         let file =
             SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
+        self.member(from)?;
         let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(ended)?;
         Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&answer.vote)) }))
     }
@@ -248,17 +291,7 @@ impl RaftCalls for Door {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        self.enter(&request)?;
-        let claim = request.extensions().get::<Proven>().and_then(Proven::node);
-        let from = claim.and_then(|claim| NodeId::parse(&claim.node).ok());
-        let is_proven = claim.zip(from).is_some_and(|(claim, from)| {
-            let state = &self.views.borrow().state;
-            state.node(from).is_some_and(|node| node.is_proven_by(KeyPin(*claim.key.bytes())))
-        });
-        if !is_proven {
-            // A certificate alone writes nothing, whoever signed it. One that is too new for this manager asks again.
-            return Err(Status::permission_denied("the record does not know the caller's key"));
-        }
+        let from = self.member(self.enter(&request)?)?;
         let command = request.into_inner().command;
         let command = command.ok_or_else(|| Status::invalid_argument("no command"))?;
         let mut command = codec::command_from(command, Level::known()).map_err(garbled)?;
@@ -295,26 +328,32 @@ fn not_the_leader() -> Status {
 
 /// Hands appends over until the stream ends or says something that does not read.
 async fn read_appends(
-    from: u64,
+    door: Door,
+    from: Sender,
     mut requests: Streaming<v1::RaftAppendRequest>,
-    sender: mpsc::Sender<AppendEntriesRequest<Types>>,
-    heard: Heard,
+    appends: mpsc::Sender<AppendEntriesRequest<Types>>,
 ) {
     while let Ok(Some(request)) = requests.message().await {
-        if let Err(status) = speaks_for(from, request.vote.as_ref()) {
-            tracing::warn!(from, error = status.message(), "entries are refused");
-            return;
-        }
-        heard.now();
-        match wire::append_from(request) {
+        match door.accept(from, request).await {
             Ok(append) => {
-                if sender.send(append).await.is_err() {
+                if appends.send(append).await.is_err() {
                     return;
                 }
             }
-            Err(error) => {
-                tracing::warn!(%error, "entries from another manager do not read");
-                return;
+            // Every change of the leader's peer key ends its stream this way.
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return tracing::info!(
+                    from = from.raft_id,
+                    error = status.message(),
+                    "entries are refused"
+                );
+            }
+            Err(status) => {
+                return tracing::warn!(
+                    from = from.raft_id,
+                    error = status.message(),
+                    "cannot accept entries"
+                );
             }
         }
     }

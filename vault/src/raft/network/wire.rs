@@ -4,12 +4,29 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest};
 use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use proto::{stored, v1};
+use tonic::Status;
+use vault_core::seal::{Epoch, KEY_BYTES};
+use zeroize::Zeroizing;
 
 use crate::raft::codec::{self, CodecError, decode_payload, encode_payload};
 use crate::raft::types::{
     Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position,
 };
+use crate::storage::keyring::Carried;
 use crate::storage::log::Position;
+
+pub(crate) fn carried_to(keys: &Carried) -> Vec<v1::DataKey> {
+    keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
+}
+
+pub(crate) fn carried_from(keys: Vec<v1::DataKey>) -> Result<Carried, Status> {
+    let read = keys.into_iter().map(|one| {
+        let bytes = Zeroizing::new(one.key);
+        let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
+        Some((Epoch(one.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
+    });
+    read.collect::<Option<Carried>>().ok_or_else(|| Status::invalid_argument("not data keys"))
+}
 
 pub(super) fn id_to(id: &LogId) -> stored::LogId {
     let Position { term, node, index } = position(id);
@@ -75,6 +92,7 @@ pub(super) fn append_to(request: &AppendEntriesRequest<Types>) -> v1::RaftAppend
         previous: request.prev_log_id.as_ref().map(id_to),
         entries: request.entries.iter().map(entry).collect(),
         committed: request.leader_commit.as_ref().map(id_to),
+        keys: Vec::new(),
     }
 }
 
@@ -133,6 +151,7 @@ pub(super) fn meta_to(vote: &Vote, meta: &SnapshotMeta) -> v1::RaftSnapshotHead 
         last: meta.last_log_id.as_ref().map(id_to),
         membership_at: meta.last_membership.log_id().as_ref().map(id_to),
         membership: Some(codec::membership_to(meta.last_membership.membership())),
+        keys: Vec::new(),
     }
 }
 

@@ -96,20 +96,6 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
     Action::RenewNode(node_id(n), issued, None)
 }
 
-/// The answer was lost, and the others are no majority without it.
-#[test]
-fn a_manager_that_never_got_its_new_certificate_is_believed_by_the_one_before() {
-    let mut state = with_worker(3, 90 * DAY);
-    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
-    let shown = second.pins[0];
-    state.run(7, at(20, Action::AdmitNode(Box::new(second))));
-    state.run(8, Command { at: late(400), ..at(0, renew(4, 40, Role::Manager)) });
-    for (secs, is_believed) in [(0, true), (3_600, true), (3_601, false)] {
-        let is_late = state.late_keys(false, 400 * DAY + secs).contains(&shown);
-        assert_eq!(is_late, is_believed, "{secs} s after it came back");
-    }
-}
-
 #[test]
 fn a_cluster_that_slept_past_all_certificates_notices_it_once() {
     let woke = |state: &State| state.cluster().unwrap().roots.woke_secs;

@@ -129,7 +129,7 @@ impl Nodes {
             standing.leader_member().ok_or("there is no leader")
         };
         let through = through.map_err(Status::failed_precondition)?;
-        let mut client = peers::for_audit(manager.dialer(), &through.addr, &through.node_id);
+        let mut client = peers::for_audit(manager.dialer(), &through.node_id);
         Ok(client.read_audit(asked).await?.into_inner())
     }
 }

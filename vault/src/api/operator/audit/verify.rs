@@ -159,7 +159,7 @@ async fn reports(
     let answer = if node.id == manager.node_id() {
         check(Arc::clone(manager), numbers).await?
     } else {
-        let mut client = peers::for_audit(manager.dialer(), &node.addr, node.id.as_str());
+        let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
         timeout(CHECK_PATIENCE, client.check_audit(v1::CheckAuditRequest { numbers }))
             .await
             .map_err(|_| late())??
@@ -195,7 +195,7 @@ async fn publish(manager: &Manager, node: &Node) -> Option<String> {
     let failed = if node.id == manager.node_id() {
         chain(&manager.publish_audit().await.err()?)
     } else {
-        let mut client = peers::for_audit(manager.dialer(), &node.addr, node.id.as_str());
+        let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
         let answer =
             timeout(PUBLISH_PATIENCE, client.publish_audit(v1::PublishAuditRequest {})).await;
         reason(&answer.unwrap_or_else(|_| Err(late())).err()?)

@@ -1,0 +1,83 @@
+//! Which keys are accepted, and when a manager accepts its own removal.
+
+use super::*;
+use crate::id::NodeId;
+
+fn list(index: u64, ids: &[u8]) -> MemberList {
+    let member = |n: &u8| ListedManager {
+        id: NodeId::from_entropy([*n; 17]),
+        raft_id: (*n).into(),
+        addr: String::new(),
+        keys: vec![KeyPin([*n; 32])],
+    };
+    MemberList { index, members: ids.iter().map(member).collect() }
+}
+
+fn accepted(peers: &PeerSet) -> Vec<u8> {
+    (1..=9).filter(|n| peers.accepted(KeyPin([*n; 32])).is_some()).collect()
+}
+
+#[test]
+fn a_member_is_accepted_until_its_removal_is_committed() {
+    let mut peers = PeerSet::default();
+    peers.set_logged(list(9, &[1]), list(8, &[1, 2]).members);
+    assert_eq!(accepted(&peers), [1, 2]);
+    peers.set_logged(list(9, &[1]), list(9, &[1]).members);
+    assert_eq!(accepted(&peers), [1]);
+}
+
+#[test]
+fn the_join_response_applies_until_the_log_catches_up() {
+    let mut peers = PeerSet::default();
+    peers.offer(list(0, &[1]));
+    assert_eq!(accepted(&peers), [1]);
+    peers.offer(list(7, &[2, 3]));
+    peers.offer(list(6, &[1]));
+    peers.set_logged(list(3, &[1, 2]), Vec::new());
+    assert_eq!(accepted(&peers), [2, 3], "old entries do not bring a removed manager back");
+    peers.set_logged(list(8, &[2, 3, 4]), Vec::new());
+    assert_eq!(accepted(&peers), [2, 3, 4]);
+}
+
+#[test]
+fn a_removed_manager_is_shunned_and_its_lies_are_outvoted() {
+    let mut peers = PeerSet::default();
+    peers.set_logged(list(5, &[1, 2, 3, 4]), Vec::new());
+    peers.report_removals(2, [4].into());
+    assert_eq!(accepted(&peers), [1, 2, 3]);
+    peers.report_removals(4, [2, 3].into());
+    assert_eq!(accepted(&peers), [1], "one word against another");
+    peers.report_removals(3, [4].into());
+    assert_eq!(accepted(&peers), [1, 2, 3]);
+}
+
+#[test]
+fn reports_expire_with_their_authors_membership() {
+    let mut peers = PeerSet::default();
+    peers.set_logged(list(5, &[1, 2, 3]), Vec::new());
+    peers.report_removals(3, [2].into());
+    peers.set_logged(list(6, &[1, 2]), Vec::new());
+    assert_eq!(accepted(&peers), [1, 2]);
+}
+
+#[test]
+fn one_peers_word_never_erases_the_store() {
+    for (witnesses, has_own_evidence, other_voters, expected) in [
+        (&[][..], true, 1, false),
+        (&[None], true, 1, false),
+        (&[Some(1)], true, 1, true),
+        (&[Some(1)], false, 1, false),
+        (&[Some(1), Some(1), None], false, 2, false),
+        (&[Some(1), Some(2)], false, 2, true),
+        (&[Some(1), Some(2)], false, 4, false),
+    ] {
+        let reply = |peer: &Option<u64>| ProbeReply {
+            peer: *peer,
+            reports_removal: true,
+            ..ProbeReply::default()
+        };
+        let replies: Vec<_> = witnesses.iter().map(reply).collect();
+        let is_certain = is_removal_certain(&replies, has_own_evidence, other_voters);
+        assert_eq!(is_certain, expected, "{witnesses:?} {has_own_evidence} {other_voters}");
+    }
+}

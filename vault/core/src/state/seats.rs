@@ -1,0 +1,91 @@
+//! Role changes and the managers' seats.
+
+use super::{Stamp, State};
+use crate::command::{Outcome, Refusal};
+use crate::id::NodeId;
+use crate::node::{Node, Role};
+use crate::root::NodeTrust;
+use crate::roster::Recorded;
+use crate::seat::{Demotion, Seat, SeatChange};
+
+impl State {
+    /// Returns the record of a node after an operator asked for this role.
+    pub(super) fn with_desired_role(
+        &self,
+        stamp: &Stamp,
+        node: Node,
+        role: Role,
+    ) -> Result<Node, Refusal> {
+        let id = node.id;
+        let demotion = match (node.role, node.seat.demotion, role) {
+            (Role::Worker, _, Role::Manager) if node.engine.is_some() => {
+                return Err(Refusal::NodeIsEngine { id });
+            }
+            // As with managers that join, nothing needs confirming: it gets every secret anyway.
+            (Role::Worker, _, Role::Manager) => {
+                return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
+            }
+            (Role::Manager, None, Role::Worker) => {
+                let stays = |other: &Node| other.id != id && other.seat.demotion.is_none();
+                if !self.managers().any(|other| stays(other)) {
+                    return Err(Refusal::LastManager);
+                }
+                Some(Demotion::Requested)
+            }
+            (Role::Manager, Some(Demotion::Started), Role::Manager) => {
+                return Err(Refusal::DemotionUnderWay { id });
+            }
+            (Role::Manager, _, Role::Manager) => None,
+            (_, demotion, Role::Worker) => demotion,
+        };
+        Ok(Node { seat: Seat { demotion, ..node.seat }, ..node })
+    }
+
+    pub(super) fn change_seat(
+        &mut self,
+        stamp: &mut Stamp,
+        (id, raft_id): (NodeId, u64),
+        change: SeatChange,
+    ) -> Result<Outcome, Refusal> {
+        let node = self.node_or_refuse(id)?;
+        let seat = node.seat.after(change).filter(|_| node.raft_id == Some(raft_id));
+        let node = Node { seat: seat.ok_or(Refusal::OutOfSequence)?, ..node };
+        if change == SeatChange::FinishDemotion {
+            self.finish_demotion(stamp, node);
+        } else {
+            self.nodes.insert(node);
+        }
+        self.workload_index = stamp.index;
+        Ok(Outcome::Done)
+    }
+
+    /// Makes a node a worker, and schedules the rotation of the keys and tokens that it knew.
+    fn finish_demotion(&mut self, stamp: &mut Stamp, node: Node) {
+        self.lose_manager(stamp.index);
+        self.tokens.revoke_known(stamp.at, Some(Role::Manager));
+        self.revoke_certificates(stamp.at, node.id, Some(Role::Manager));
+        // Its certificate is revoked, so it needs a new one even if it is promoted again at once.
+        let trust = NodeTrust { asked_secs: Some(stamp.at.secs()), ..node.trust };
+        self.change_node(stamp, Node { role: Role::Worker, raft_id: None, trust, ..node });
+        let admitted = self.managers().filter(|other| other.seat.peer_key.is_some());
+        for other in admitted.cloned().collect::<Vec<_>>() {
+            let seat = Seat { unseen_removal: Some(stamp.index), ..other.seat };
+            self.nodes.insert(Node { seat, ..Node::clone(&other) });
+        }
+    }
+
+    /// Returns the managers as the roster needs them.
+    pub fn recorded_managers(&self) -> Vec<Recorded> {
+        let recorded = self.managers().filter_map(|node| {
+            let (name, addr) = (node.name().to_owned(), node.addr.clone());
+            Some(Recorded { raft_id: node.raft_id?, id: node.id, name, addr, seat: node.seat })
+        });
+        recorded.collect()
+    }
+
+    /// Whether this state has applied the removal of a manager. A Raft ID is the index of the entry
+    /// that assigned it, so a state past that index in which the node lacks the ID has.
+    pub fn has_removed(&self, id: NodeId, raft_id: u64) -> bool {
+        self.index >= raft_id && self.node(id).is_none_or(|node| node.raft_id != Some(raft_id))
+    }
+}

@@ -1,0 +1,59 @@
+//! `Peers.Probe`: answers any caller on the peer link, with or without a leader.
+//!
+//! Removed managers need an answer too, so every caller that names this cluster learns its recovery
+//! epoch, whether it has a leader, and which Raft IDs were removed. Only members and admitted nodes
+//! learn more.
+
+use pki::rollover::Rollover;
+use proto::v1;
+use proto::v1::peers_server::Peers;
+use tonic::{Request, Response, Status};
+use vault_core::id::NodeId;
+use vault_core::limits::MANAGERS_TOLD_MAX;
+
+use crate::client::peers::members_to;
+use crate::node::Daemon;
+use crate::os::address;
+use crate::tls::peer::Proven;
+
+#[tonic::async_trait]
+impl Peers for Daemon {
+    async fn probe(
+        &self,
+        request: Request<v1::ProbeRequest>,
+    ) -> Result<Response<v1::ProbeResponse>, Status> {
+        let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+        let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
+        let (manager, request) = (self.manager()?, request.into_inner());
+        let own = manager.membership();
+        if request.cluster_id != own.cluster.as_str() {
+            return Err(Status::failed_precondition("this manager belongs to another cluster"));
+        }
+        let view = manager.consensus().view();
+        let members = request.members.iter().take(MANAGERS_TOLD_MAX);
+        let members =
+            members.filter_map(|one| Some((NodeId::parse(&one.node_id).ok()?, one.raft_id)));
+        let (removed, present): (Vec<_>, Vec<_>) =
+            members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
+        let is_admitted =
+            |id: &NodeId| view.state.node(*id).is_some_and(|node| node.seat.peer_key == Some(key));
+        let member = manager.dialer().peer_with(key).map(|(id, _)| id);
+        let caller = member.or_else(|| present.iter().map(|(id, _)| *id).find(is_admitted));
+        if let Some((id, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
+            manager.verify_address(id, key, addr.to_string());
+        }
+        let mut membership = view.members();
+        for member in &mut membership.members {
+            member.addr = manager.dialer().address_of(member.id.as_str()).unwrap_or_default();
+        }
+        Ok(Response::new(v1::ProbeResponse {
+            node_id: own.node.to_string(),
+            addr: manager.announced_address(),
+            recovery_epoch: own.recovery_epoch,
+            has_leader: manager.consensus().standing().leader.is_some(),
+            removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
+            rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
+            membership: caller.map(|_| members_to(&membership)),
+        }))
+    }
+}

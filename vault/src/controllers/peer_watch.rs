@@ -1,0 +1,104 @@
+//! Probes this manager's peers when it starts, while it has no leader, and while it is being
+//! demoted. That is how it learns of removals and new addresses that it missed, including its own
+//! removal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use vault_core::limits::{PROBE_TIMEOUT, START_PROBE_MAX};
+use vault_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
+use vault_core::seat::Demotion;
+
+use crate::manager::Manager;
+
+/// The pause between checks, and between probes while this manager's removal is imminent.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The pause between probes while there is no leader.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// After this long without a leader, the manager stops serving remote clients.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+
+/// Runs until consensus stops, or until this manager's removal is certain. Returns `true` in the
+/// second case.
+pub(crate) async fn until_removed(manager: &Manager) -> bool {
+    let mut leads = manager.consensus().leads();
+    tokio::select! {
+        () = Box::pin(watch(manager)) => true,
+        _ = leads.wait_for(|_| false) => false,
+    }
+}
+
+async fn watch(manager: &Manager) {
+    if !manager.dialer().is_raft_started() {
+        // A manager that was removed while this one was offline still has a key that is accepted
+        // here. Silence never blocks, though: a majority must be able to serve.
+        timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
+        manager.dialer().start_raft();
+    }
+    let (mut led_at, mut probe_at, mut logged) = (Instant::now(), Instant::now(), None);
+    loop {
+        let has_leader = manager.consensus().standing().leader.is_some();
+        if has_leader {
+            (led_at, logged) = (Instant::now(), None);
+        }
+        manager.set_lost(led_at.elapsed() >= LOST_AFTER);
+        if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
+        {
+            let replies = manager.probe_peers().await;
+            if is_removed(manager, &replies) {
+                return;
+            }
+            probe_at = Instant::now() + PROBE_EVERY;
+            let problem = problem(manager, &replies).filter(|_| !has_leader);
+            if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
+                tracing::warn!("{text}");
+            }
+            logged = problem;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+async fn hear_from_all_peers(manager: &Manager) {
+    let (mut peers, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        let rest = &manager.peer_addresses() - &addresses;
+        for reply in manager.probe_all(rest, PROBE_TIMEOUT).await {
+            peers.extend(reply.peer);
+            addresses.insert(reply.addr);
+        }
+        let is_done = |id: u64| peers.contains(&id) || manager.dialer().is_shunned(id);
+        if manager.peers().iter().all(|peer| is_done(peer.raft_id)) {
+            return;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+fn demotion(manager: &Manager) -> Option<Demotion> {
+    let own = manager.node_id();
+    manager.consensus().with_state(|state| state.node(own)?.seat.demotion)
+}
+
+fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
+    let (own, members) = (manager.membership().raft_id, manager.consensus().standing().members);
+    let keeps_vote = members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_going);
+    let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
+    is_removal_certain(replies, !keeps_vote || demotion(manager).is_some(), other_voters)
+}
+
+/// Describes why this manager has no leader, if the probes explain it.
+fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
+    match manager.probes().exclusion() {
+        Some(Exclusion::Superseded(addr)) => Some(format!(
+            "this cluster was recovered without this manager, according to {addr}: see coffer status"
+        )),
+        Some(Exclusion::Removed(addr)) => Some(format!(
+            "this manager was removed from the cluster, according to {addr}: see coffer status"
+        )),
+        None => (replies.is_empty() && !manager.peers().is_empty()).then(|| {
+            "no other manager answers. If they have moved, start this one with --manager-addr IP:PORT of one of them".to_owned()
+        }),
+    }
+}

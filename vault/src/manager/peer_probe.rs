@@ -1,0 +1,210 @@
+//! Probes: the one call between managers that works whatever either of them has missed.
+//!
+//! A probe announces this manager's address, and asks which managers were removed and where the
+//! others are. Nothing waits for a reply: Raft works without any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use pki::public::KeyDigest;
+use pki::rollover::{self, Rollover};
+use tokio::time::timeout;
+use vault_core::id::NodeId;
+use vault_core::limits::PROBE_TIMEOUT;
+use vault_core::manager_list::ListedManager;
+use vault_core::node::KeyPin;
+use vault_core::peer_set::{Exclusion, ProbeReply, exclusion};
+
+use super::Manager;
+use crate::client::peers::{self, Probed};
+
+/// The state that probes share.
+pub(crate) struct Probes(Mutex<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// This manager's `--advertise-addr`, or empty.
+    advertised: String,
+    /// The addresses of `--manager-addr`.
+    configured: Vec<SocketAddr>,
+    /// The signatures that lead from this manager's earlier peer keys to the current one.
+    rollovers: Vec<Rollover>,
+    /// For each peer, the addresses at which it dials the managers.
+    hints: BTreeMap<u64, BTreeMap<NodeId, String>>,
+    /// The latest reply from each address.
+    replies: BTreeMap<String, ProbeReply>,
+    /// Nodes whose announced address is being verified.
+    verifying: BTreeSet<NodeId>,
+}
+
+impl Probes {
+    pub(super) fn new(rollovers: Vec<Rollover>) -> Self {
+        Self(Mutex::new(Shared { rollovers, ..Shared::default() }))
+    }
+
+    pub(crate) fn configure(&self, advertised: String, configured: Vec<SocketAddr>) {
+        let mut shared = self.0.lock();
+        (shared.advertised, shared.configured) = (advertised, configured);
+    }
+
+    pub(crate) fn rollovers(&self) -> Vec<Rollover> {
+        self.0.lock().rollovers.clone()
+    }
+
+    pub(super) fn set_rollovers(&self, rollovers: Vec<Rollover>) {
+        self.0.lock().rollovers = rollovers;
+    }
+
+    /// Whether a peer has reported that it dials this node at this address.
+    pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
+        self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|at| at == addr))
+    }
+
+    /// Returns the latest report that the cluster continues without this manager.
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
+        exclusion(&self.0.lock().replies.values().cloned().collect::<Vec<_>>())
+    }
+}
+
+impl Manager {
+    pub(crate) fn probes(&self) -> &Probes {
+        &self.probes
+    }
+
+    /// Returns the address that this manager announces. It is empty if none is known.
+    pub(crate) fn announced_address(&self) -> String {
+        let advertised = Some(self.probes.0.lock().advertised.clone());
+        let (own, state) = (self.node_id(), self.consensus.view().state);
+        let recorded = || state.node(own).map(|node| node.addr.clone());
+        let listed = || self.dialer.address_of(own.as_str()).or_else(recorded);
+        advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
+    }
+
+    /// Returns the other members.
+    pub(crate) fn peers(&self) -> Vec<ListedManager> {
+        let mut peers = self.dialer.members();
+        peers.retain(|peer| peer.id != self.node_id());
+        peers
+    }
+
+    /// Returns every address at which a peer may be.
+    pub(crate) fn peer_addresses(&self) -> BTreeSet<String> {
+        let peers = self.peers();
+        let dialed = peers.iter().filter_map(|peer| self.dialer.address_of(peer.id.as_str()));
+        let mut addresses: BTreeSet<_> = dialed.collect();
+        let mut shared = self.probes.0.lock();
+        shared.hints.retain(|from, _| peers.iter().any(|peer| peer.raft_id == *from));
+        let hints = shared.hints.values().flatten().filter(|(id, _)| **id != self.node_id());
+        addresses.extend(hints.map(|(_, addr)| addr.clone()));
+        addresses.extend(shared.configured.iter().map(ToString::to_string));
+        addresses.extend(peers.into_iter().map(|peer| peer.addr));
+        addresses.remove("");
+        shared.replies.retain(|addr, _| addresses.contains(addr));
+        addresses
+    }
+
+    /// Probes all addresses at which a peer may be.
+    pub(crate) async fn probe_peers(&self) -> Vec<ProbeReply> {
+        self.probe_all(self.peer_addresses(), PROBE_TIMEOUT).await
+    }
+
+    /// Probes these addresses concurrently. Each reply takes effect as soon as it arrives.
+    pub(crate) async fn probe_all(
+        &self,
+        addresses: impl IntoIterator<Item = String>,
+        limit: Duration,
+    ) -> Vec<ProbeReply> {
+        let probes = addresses.into_iter().map(|addr| self.probe_and_remember(addr, limit));
+        let replies = join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten();
+        replies.filter(|reply| !reply.peer.is_some_and(|id| self.dialer.is_shunned(id))).collect()
+    }
+
+    async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {
+        let reply = timeout(limit, self.probe(&addr)).await.ok().flatten();
+        let has_leader = self.consensus.standing().leader.is_some();
+        let replies = &mut self.probes.0.lock().replies;
+        match &reply {
+            Some(reply) => drop(replies.insert(addr, reply.clone())),
+            None if has_leader => drop(replies.remove(&addr)),
+            // A manager that was left behind stays so when the others stop answering.
+            None => {}
+        }
+        reply
+    }
+
+    async fn probe(&self, addr: &str) -> Option<ProbeReply> {
+        let own = self.membership;
+        let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
+        let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
+        let members = members.chain([(own.node, own.raft_id)]).collect();
+        let probed = peers::probe(channel, own.cluster, self.announced_address(), members).await;
+        let probed = probed.ok().filter(|probed| probed.node != own.node)?;
+        // A manager of an earlier epoch was left behind itself, and knows nothing of use.
+        if probed.recovery_epoch < own.recovery_epoch {
+            return None;
+        }
+        let has_later_epoch = probed.recovery_epoch > own.recovery_epoch;
+        let reply = ProbeReply {
+            addr: addr.to_owned(),
+            peer: self.authenticate(&probed, key),
+            has_later_epoch,
+            has_leader: probed.has_leader,
+            reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
+        };
+        if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
+            self.learn(peer, addr, probed);
+        }
+        Some(reply)
+    }
+
+    /// Returns the Raft ID of the peer that replied, if it proved a known key or a successor.
+    fn authenticate(&self, probed: &Probed, key: KeyPin) -> Option<u64> {
+        let peer = self.peers().into_iter().find(|peer| peer.id == probed.node)?;
+        let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
+        let known: Vec<_> = peer.keys.iter().map(digest).collect();
+        let names = (self.membership.cluster.as_str(), peer.id.as_str());
+        let is_successor = rollover::follow(&known, &probed.rollovers, names, digest(&key));
+        is_successor.then_some(peer.raft_id)
+    }
+
+    fn learn(&self, peer: u64, addr: &str, probed: Probed) {
+        let Probed { node, addr: announced, removed, membership, .. } = probed;
+        if announced == addr {
+            self.dialer.set_address(node, addr);
+        }
+        let hints = membership.members.iter().map(|one| (one.id, one.addr.clone()));
+        self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
+        let is_voter = self.consensus.standing().is_voter(self.membership.raft_id);
+        self.dialer.update(|peers| {
+            peers.report_removals(peer, removed);
+            if !is_voter && !peers.is_shunned(peer) && !membership.members.is_empty() {
+                peers.offer(membership);
+            }
+        });
+    }
+
+    /// Dials a node at the address that it announced, once its key has answered there.
+    pub(crate) fn verify_address(self: &Arc<Self>, id: NodeId, key: KeyPin, addr: String) {
+        let is_known = self.dialer.address_of(id.as_str()).is_some_and(|known| known == addr);
+        if is_known || !self.probes.0.lock().verifying.insert(id) {
+            return;
+        }
+        let manager = Arc::clone(self);
+        tokio::spawn(async move {
+            if manager.key_at(&addr).await == Some(key) {
+                manager.dialer.set_address(id, &addr);
+            }
+            manager.probes.0.lock().verifying.remove(&id);
+        });
+    }
+
+    /// Returns the peer key that answers at an address.
+    pub(crate) async fn key_at(&self, addr: &str) -> Option<KeyPin> {
+        let connected = timeout(PROBE_TIMEOUT, self.dialer.connect_any(addr)).await;
+        connected.ok()?.ok().map(|(_, key)| key)
+    }
+}

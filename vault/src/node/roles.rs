@@ -1,0 +1,120 @@
+//! Waits until a promotion or demotion has taken effect in Raft.
+//!
+//! The leader carries the change out whether or not a caller waits for it.
+
+use std::time::Duration;
+
+use pki::leaf;
+use tokio::time::{Instant, sleep, timeout};
+use vault_core::id::NodeId;
+use vault_core::node::{NodeStatus, Role};
+use vault_core::roster::Obstacle;
+
+use super::{CallError, Daemon};
+use crate::manager::Manager;
+
+/// How long a caller waits for a role change.
+pub(super) const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a caller then waits for a demoted node to get its worker certificate.
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(8);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+/// A role change that has not taken effect.
+#[derive(Debug, thiserror::Error)]
+pub enum RoleError {
+    #[error(
+        "the promotion of {name} has not finished: {obstacle}. It continues in the background; to cancel it, run: coffer node demote {id}"
+    )]
+    Promotion { id: NodeId, name: String, obstacle: Obstacle },
+    #[error(
+        "the demotion of {name} has not finished: {obstacle}. It continues in the background; keep the node running until \"coffer status\" no longer lists it"
+    )]
+    Demotion { name: String, obstacle: Obstacle },
+    #[error("the role of {0} was changed again by another command: see coffer node ls")]
+    Overtaken(String),
+}
+
+/// A role change that was committed to a node's record.
+pub(super) struct RoleChange {
+    pub id: NodeId,
+    pub name: String,
+    /// The log index of the change.
+    pub index: u64,
+    /// The Raft ID that the node had before it.
+    pub raft_id: Option<u64>,
+    pub role: Role,
+}
+
+impl Daemon {
+    /// Returns once a node has a vote, or once it is out of Raft and a worker.
+    pub(super) async fn await_role(&self, change: RoleChange) -> Result<(), CallError> {
+        let deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
+        // The manager is not held across the pause, because it may be the one that is demoted.
+        while !self.has_role(&change)? {
+            if Instant::now() >= deadline {
+                return Err(self.unfinished(change).await.into());
+            }
+            sleep(CHECK_EVERY).await;
+        }
+        if change.role == Role::Worker {
+            // The documented next step, a rotation of the root, would lock the node out as long as
+            // it has a manager's certificate.
+            let certified = async {
+                while self.awaits_worker_certificate(change.id) {
+                    sleep(CHECK_EVERY).await;
+                }
+            };
+            timeout(CERTIFICATE_TIMEOUT, certified).await.ok();
+        }
+        Ok(())
+    }
+
+    fn has_role(&self, change: &RoleChange) -> Result<bool, RoleError> {
+        let RoleChange { id, raft_id, role, .. } = *change;
+        let Ok(manager) = self.manager() else {
+            let is_demoted = self.worker().is_some_and(|worker| worker.node_id() == id);
+            return Ok(is_demoted && role == Role::Worker);
+        };
+        let view = manager.consensus().view();
+        let is_removed = raft_id.is_some_and(|raft_id| view.state.has_removed(id, raft_id));
+        if view.state.index() < change.index || role == Role::Worker && is_removed {
+            return Ok(is_removed && role == Role::Worker);
+        }
+        let node = view.state.node(id).filter(|node| node.desired_role() == role);
+        let node = node.ok_or_else(|| RoleError::Overtaken(change.name.clone()))?;
+        Ok(match node.raft_id {
+            Some(raft_id) => role == Role::Manager && view.is_settled_voter(raft_id),
+            None => true,
+        })
+    }
+
+    async fn unfinished(&self, change: RoleChange) -> RoleError {
+        let RoleChange { id, name, role, .. } = change;
+        let obstacle = match self.manager() {
+            Ok(manager) => manager.role_obstacle(id).await,
+            Err(_) => None,
+        };
+        let obstacle = obstacle.unwrap_or(Obstacle::Committing);
+        match role {
+            Role::Manager => RoleError::Promotion { id, name, obstacle },
+            Role::Worker => RoleError::Demotion { name, obstacle },
+        }
+    }
+
+    fn awaits_worker_certificate(&self, id: NodeId) -> bool {
+        if let Some(worker) = self.worker().filter(|worker| worker.node_id() == id) {
+            return worker.claim().is_ok_and(|claim| claim.role != leaf::Role::Worker);
+        }
+        self.manager().is_ok_and(|manager| is_renewing(&manager, id))
+    }
+}
+
+/// Whether a running worker has yet to renew the certificate that it was asked to renew.
+fn is_renewing(manager: &Manager, id: NodeId) -> bool {
+    manager.consensus().with_state(|state| {
+        state.node(id).is_some_and(|node| {
+            let is_running = node.role == Role::Worker && node.status == NodeStatus::Ready;
+            is_running && node.trust.asked_secs.is_some()
+        })
+    })
+}

@@ -1,0 +1,116 @@
+//! The managers' seats, and changes to them.
+
+use proto::stored;
+use proto::stored::change_seat::Change;
+use vault_core::command::Action;
+use vault_core::id::NodeId;
+use vault_core::node::KeyPin;
+use vault_core::seat::{Demotion, Seat, SeatChange};
+
+use super::common::pin_from;
+use super::{CodecError, needed};
+
+fn key_to(key: Option<KeyPin>) -> Vec<u8> {
+    key.map_or_else(Vec::new, |key| key.0.to_vec())
+}
+
+fn key_from(bytes: &[u8]) -> Result<Option<KeyPin>, CodecError> {
+    (!bytes.is_empty()).then(|| pin_from(bytes)).transpose()
+}
+
+pub(super) fn seat_to(seat: Seat) -> Option<stored::Seat> {
+    (seat != Seat::default()).then(|| stored::Seat {
+        peer_key: key_to(seat.peer_key),
+        next_key: key_to(seat.next_key),
+        is_next_key_known: seat.is_next_key_known,
+        is_key_due: seat.is_key_due,
+        demotion: match seat.demotion {
+            None => 0,
+            Some(Demotion::Requested) => 1,
+            Some(Demotion::Started) => 2,
+        },
+        unseen_removal: seat.unseen_removal,
+    })
+}
+
+pub(super) fn seat_from(seat: Option<stored::Seat>) -> Result<Seat, CodecError> {
+    let seat = seat.unwrap_or_default();
+    Ok(Seat {
+        peer_key: key_from(&seat.peer_key)?,
+        next_key: key_from(&seat.next_key)?,
+        is_next_key_known: seat.is_next_key_known,
+        is_key_due: seat.is_key_due,
+        demotion: match seat.demotion {
+            0 => None,
+            1 => Some(Demotion::Requested),
+            2 => Some(Demotion::Started),
+            _ => return Err(CodecError::Range { field: "demotion" }),
+        },
+        unseen_removal: seat.unseen_removal,
+    })
+}
+
+pub(super) fn change_to(id: NodeId, raft_id: u64, change: SeatChange) -> stored::ChangeSeat {
+    let pair = |old, new: KeyPin| stored::PeerKeyPair { old: key_to(old), new: new.0.to_vec() };
+    let change = match change {
+        SeatChange::Admit { replaces, key } => Change::Admit(pair(replaces, key)),
+        SeatChange::AddKey { current, next } => Change::AddKey(pair(Some(current), next)),
+        SeatChange::ConfirmKey(key) => Change::ConfirmKey(key.0.to_vec()),
+        SeatChange::UseKey(key) => Change::UseKey(key.0.to_vec()),
+        SeatChange::StartDemotion => Change::StartDemotion(stored::Blank {}),
+        SeatChange::FinishDemotion => Change::FinishDemotion(stored::Blank {}),
+        SeatChange::SeeRemoval(index) => Change::SeeRemoval(index),
+    };
+    stored::ChangeSeat { id: id.to_string(), raft_id, change: Some(change) }
+}
+
+pub(super) fn change_from(stored: stored::ChangeSeat) -> Result<Action, CodecError> {
+    let change = match needed("seat change", stored.change)? {
+        Change::Admit(pair) => {
+            SeatChange::Admit { replaces: key_from(&pair.old)?, key: pin_from(&pair.new)? }
+        }
+        Change::AddKey(pair) => {
+            SeatChange::AddKey { current: pin_from(&pair.old)?, next: pin_from(&pair.new)? }
+        }
+        Change::ConfirmKey(key) => SeatChange::ConfirmKey(pin_from(&key)?),
+        Change::UseKey(key) => SeatChange::UseKey(pin_from(&key)?),
+        Change::StartDemotion(_) => SeatChange::StartDemotion,
+        Change::FinishDemotion(_) => SeatChange::FinishDemotion,
+        Change::SeeRemoval(index) => SeatChange::SeeRemoval(index),
+    };
+    Ok(Action::ChangeSeat(NodeId::parse(&stored.id)?, stored.raft_id, change))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seats_and_their_changes_round_trip() {
+        let (id, old, new) = (NodeId::from_entropy([1; 17]), KeyPin([1; 32]), KeyPin([2; 32]));
+        for change in [
+            SeatChange::Admit { replaces: None, key: new },
+            SeatChange::Admit { replaces: Some(old), key: new },
+            SeatChange::AddKey { current: old, next: new },
+            SeatChange::ConfirmKey(new),
+            SeatChange::UseKey(new),
+            SeatChange::StartDemotion,
+            SeatChange::FinishDemotion,
+            SeatChange::SeeRemoval(9),
+        ] {
+            let read = change_from(change_to(id, 7, change)).unwrap();
+            assert_eq!(read, Action::ChangeSeat(id, 7, change));
+        }
+        for demotion in [None, Some(Demotion::Requested), Some(Demotion::Started)] {
+            let seat = Seat {
+                peer_key: Some(old),
+                next_key: Some(new),
+                is_next_key_known: true,
+                is_key_due: true,
+                demotion,
+                unseen_removal: Some(9),
+            };
+            assert_eq!(seat_from(seat_to(seat)).unwrap(), seat);
+        }
+    }
+}
