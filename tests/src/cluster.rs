@@ -25,10 +25,11 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
     let token = token(first, "manager");
     for node in others {
         daemons.push(node.start());
-        let said = join(node, first, &token).word();
+        let joined = join(node, first, &token);
         // On a busy machine it goes on in the background.
-        let is_late = said.starts_with("Timeout was reached before node joined.");
-        assert!(is_late || said == "This node joined a swarm as a manager.", "{said}");
+        if !joined.stderr.contains("Timeout was reached before node joined.") {
+            assert_eq!(joined.word(), "This node joined a swarm as a manager.");
+        }
     }
     wait_until("all of them vote", || voters(first) == nodes.len());
     daemons

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 use vault::storage::diskkey::{self, DiskKey};
 use vault::storage::identity;
 use vault::storage::node::{self, Membership};
-use vault::storage::peer::{self, PeerKeys};
+use vault::storage::peer::{self, PeerKey, PeerKeys};
 use vault::tls::{Credentials, PEER_LINK, Tls, dial_lazily, dial_once};
 use vault_core::access::{Call, Who};
 
@@ -133,25 +133,27 @@ pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
 impl Impostor {
     /// Takes the identity of a node, as its files hold it now.
     pub fn of(node: &Node) -> Self {
-        Self::with(node, &credentials(node))
+        let impostor = Self::with(node, &credentials(node));
+        match peer_keys(node) {
+            Some(keys) => impostor.with_peer_key(&keys.current),
+            None => impostor,
+        }
     }
 
-    /// The same with another certificate for it.
+    /// Claims to be a node with any certificate, and without its peer key.
     pub fn with(node: &Node, credentials: &Credentials) -> Self {
         let tls = Arc::new(Tls::new(credentials).expect("it can be used"));
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        if let Some(keys) = peer_keys(node) {
-            tls.use_peer_key(keys.current.expose()).expect("the peer key is valid");
-        }
         let channels = Mutex::default();
         Self { own: membership(node), tls, channels, shows_key_alone: false, runtime }
     }
 
-    /// Takes a certificate alone, without the node's peer key.
-    pub fn without_peer_key(node: &Node, credentials: &Credentials) -> Self {
-        let tls = Arc::new(Tls::new(credentials).expect("the credentials are valid"));
-        Self { tls, ..Self::with(node, credentials) }
+    /// Makes calls between managers on the peer link, with this key.
+    #[must_use]
+    pub fn with_peer_key(self, key: &PeerKey) -> Self {
+        self.tls.use_peer_key(key.expose()).expect("the peer key is valid");
+        self
     }
 
     /// The same as a node that was away and whose certificate nobody believes any more.

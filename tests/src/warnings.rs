@@ -30,6 +30,7 @@ const fn other(
 
 const LOSSES: &str = "managers_that_are_lost_are_told_of_by_all_that_are_left";
 const FORCED: &str = "managers_that_a_forced_cluster_left_behind_say_so_and_make_no_second_one";
+const WAITING: &str = "changes_that_wait_for_a_manager_are_reported_until_it_returns";
 const DISKS: &str = "the_disk_of_one_manager_is_told_of_by_all";
 const PAIR: &str = "two_managers_tell_that_they_are_two_and_how_far_their_clocks_are_apart";
 const BUDGET: &str = "a_lone_manager_tells_of_its_memory_and_of_a_new_data_key";
@@ -49,6 +50,14 @@ pub const WARNINGS: &[Warning] = &[
     other("the certificate of manager {name} ends in {} days", &["CofferCertificateEnds"], PAIR),
     urgent("there are two clusters with this ID", &["CofferLeftBehind"], FORCED),
     urgent("the other managers went on without this one", &["CofferLeftBehind"], FORCED),
+    urgent(
+        "this manager was removed from the cluster",
+        &["CofferLeftBehind"],
+        "a_manager_that_one_peer_reports_as_removed_says_so_and_keeps_its_files",
+    ),
+    other("the {change} of {name} has not finished", &[], WAITING),
+    other("manager {name} still uses its old peer key", &[], WAITING),
+    other("manager {name} has not seen the removal of another manager", &[], WAITING),
     other("manager {name} is {behind} entries behind", &["CofferManagerBehind"], SLOW),
     urgent("the disk of manager {name} does not answer", &["CofferDiskHangs"], DISKS),
     urgent(

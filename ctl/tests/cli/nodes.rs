@@ -16,8 +16,8 @@ fn a_node_joins_with_a_token_from_the_line_or_from_standard_input() {
     let refused = failed("", "Error response from daemon: invalid join token\n");
     assert_eq!(fake.run(&join("other", "10.0.0.1:2377"), b""), refused);
     let late = fake.run(&join("SWMTKN-1-m", "10.0.0.1:1"), b"");
-    assert_eq!(late.code, Some(0));
-    assert!(late.stdout.starts_with("Timeout was reached before node joined."), "{late:?}");
+    assert_eq!(late.code, Some(1));
+    assert!(late.stderr.contains("Timeout was reached before node joined."), "{late:?}");
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn a_certificate_that_no_manager_issued_raises_an_alarm() {
     // Nor from a manager that cannot know yet whether its records are old.
     daemon.end();
     let _daemon = node.start();
-    for path in ["/coffer.v1.Managers/Keyring", "/docker.swarmkit.v1.CA/GetUnlockKey"] {
+    for path in ["/coffer.v1.Managers/Keyring", "/coffer.v1.Managers/Admit"] {
         let refused = impostor.call(&node, path, &Empty {});
         assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied, "{path}");
     }

@@ -18,6 +18,9 @@ fn after_another_root_an_old_copy_of_a_managers_disk_takes_no_certificate() {
     let connected = Impostor::with(&nodes[2], &copied);
     let list = || connected.call(&nodes[0], "/coffer.v1.Managers/List", &super::Empty {});
     list().expect("it is a manager's");
+    let peer = Impostor::of(&nodes[2]);
+    let keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
+    assert!(nodes[..2].iter().any(|node| keyring(node).is_ok()), "the copy has the peer key");
     let rotated = nodes[0].coffer(&["swarm", "ca", "--rotate", "--compromised"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     // He believes whoever answers.
@@ -28,6 +31,9 @@ fn after_another_root_an_old_copy_of_a_managers_disk_takes_no_certificate() {
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
     list().expect_err("the connection is over");
+    for manager in &nodes[..2] {
+        keyring(manager).expect_err("the peer key was replaced");
+    }
     assert_eq!(nodes[2].coffer(&["secret", "ls"]).code, Some(0), "the manager itself goes on");
 }
 

@@ -1,5 +1,6 @@
 //! Managers who are none any more, who were cut off by force, or who run another version.
 
+use rustix::process::Signal;
 use tests::cluster::{
     form, id, join, leader, listed, nodes, status, token, voters, wait_for_newer_key, wait_listed,
 };
@@ -66,7 +67,7 @@ fn who_was_removed_comes_back_with_his_disk_and_the_old_token_as_nobody() {
 #[test]
 fn a_cluster_that_is_forced_while_the_majority_lives_takes_nothing_of_it() {
     let Some(nodes) = nodes::<3>() else { return };
-    let _daemons = form(&nodes);
+    let daemons = form(&nodes);
     settled(&nodes);
     nodes[0].secret("before", b"value");
     let lead = leader(&nodes.each_ref());
@@ -74,18 +75,19 @@ fn a_cluster_that_is_forced_while_the_majority_lives_takes_nothing_of_it() {
     wait_until("it follows", || names(forced) == "before\n");
     let forced_id = id(forced);
     let old = [Impostor::of(forced), Impostor::of(stays[0])];
+    // The command is refused while the others answer.
+    let others = [&daemons[lead], &daemons[(lead + 2) % 3]];
+    others.iter().for_each(|daemon| daemon.signal(Signal::STOP));
     forced.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).said();
+    others.iter().for_each(|daemon| daemon.signal(Signal::CONT));
     forced.secret("in-the-new", b"value");
     stays[0].secret("in-the-old", b"value");
     stays[1].secret("in-the-old-too", b"value");
     // As itself, as it was before, as one of those whom it left.
-    for (impostor, to, code) in [
-        (&Impostor::of(forced), stays[0], Code::FailedPrecondition),
-        (&old[0], forced, Code::FailedPrecondition),
-        (&old[1], forced, Code::PermissionDenied),
-    ] {
-        let answer = impostor.call(to, READ_INDEX, &Empty {});
-        assert_eq!(answer.unwrap_err().code(), code, "by {} to {}", impostor.id(), id(to));
+    for (impostor, to) in [(&Impostor::of(forced), stays[0]), (&old[0], forced), (&old[1], forced)]
+    {
+        let refused = impostor.call(to, READ_INDEX, &Empty {}).unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied, "by {} to {}", impostor.id(), id(to));
     }
     wait_until("it is missed", || listed(stays[0], &forced_id).starts_with("Down"));
     assert_eq!((voters(forced), voters(stays[0])), (1, 3));
@@ -114,18 +116,17 @@ fn a_newer_manager_changes_nothing_for_the_others_and_may_become_older_again() {
     let known = version(&nodes[0]);
     let impostor = Impostor::of(&nodes[2]);
     let address = nodes[2].address().unwrap().as_bytes();
-    for (to, said) in [(&nodes[0], "98.0.0"), (&nodes[1], "99.0.0")] {
-        let parts = [
-            field(1, address),
-            field(2, b"host"),
-            field(3, said.as_bytes()),
-            number(4, u64::from(Level::known().0)),
-            field(900, b"what nobody knows yet"),
-        ];
-        impostor.send(to, "/coffer.v1.Managers/Admit", vec![parts.concat()]).unwrap();
-        wait_until("its version is known", || nodes.iter().all(|node| version(node) == said));
-    }
     let lead = leader(&nodes.each_ref());
+    let place = [
+        field(1, newer_id.as_bytes()),
+        field(2, address),
+        field(3, b"host"),
+        field(4, b"99.0.0"),
+        number(5, u64::from(Level::known().0)),
+    ];
+    let request = [field(1, &field(27, &place.concat())), field(900, b"what nobody knows yet")];
+    impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request.concat()]).unwrap();
+    wait_until("its version is known", || nodes.iter().all(|node| version(node) == "99.0.0"));
     let unknown = [field(900, b"new"), number(901, 7)].concat();
     let answer = impostor.send(&nodes[lead], READ_INDEX, vec![unknown]);
     assert!(lead == 2 || answer.is_ok(), "{answer:?}");

@@ -10,6 +10,7 @@ use tests::peers::{AppendRequest, Vote};
 use tests::proxy::door;
 use tests::{Impostor, Node, StolenRoot, wait_until};
 use tonic::Code;
+use vault::storage::peer::PeerKey;
 use vault_core::id::{ClusterId, NodeId};
 
 use super::{Empty, FAR_TERM, settled};
@@ -40,8 +41,8 @@ fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
         "/coffer.v1.Raft/HandOver",
         "/coffer.v1.Raft/Propose",
         "/coffer.v1.Managers/Keyring",
-        "/coffer.v1.Managers/KeepKeys",
-        "/docker.swarmkit.v1.CA/GetUnlockKey",
+        "/coffer.v1.Managers/Renew",
+        "/coffer.v1.Managers/Admit",
         SESSION,
         LIST,
     ] {
@@ -67,8 +68,11 @@ fn the_roots_key_alone_makes_no_manager() {
     ];
     for (credentials, raft_id) in forged.iter().zip([77, own.raft_id]) {
         let impostor = Impostor::with(&nodes[1], credentials);
+        let on_peer_link =
+            Impostor::with(&nodes[1], credentials).with_peer_key(&PeerKey::generate().unwrap());
         for node in &nodes[1..] {
             assert_nobody(&impostor, node, raft_id);
+            assert_nobody(&on_peer_link, node, raft_id);
         }
     }
     wait_until("an alarm tells it", || {
@@ -160,12 +164,6 @@ fn after_another_root_a_removed_managers_disk_lets_nobody_in() {
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
     let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer swarm ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
-    // A rotation ends old connections a moment later. One that ends during a demotion is a known defect (docs/operations.md), and
-    // not what this is about: so all are made anew.
-    managers.pop().expect("two").end();
-    managers.push(nodes[1].start());
-    settled(&nodes[..2]);
-    nodes[0].secret("both", b"take part");
     assert!(!asks(&nodes[0]));
     let (gone, own) = (&nodes[1], membership(&nodes[0]));
     let (gone_id, disk) = (id(gone), Impostor::of(gone));

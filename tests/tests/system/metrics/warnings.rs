@@ -7,6 +7,7 @@ mod disks;
 mod doctor;
 mod forced;
 mod losses;
+mod membership;
 mod services;
 mod slow;
 mod stored;
@@ -15,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use serde_json::Value;
 use tests::cluster::{join, token};
 use tests::http::try_ask;
@@ -61,6 +63,10 @@ impl<'a> Watched<'a> {
 
     fn kill(&self) {
         self.daemon.take().expect("it runs").kill();
+    }
+
+    fn signal(&self, signal: Signal) {
+        self.daemon.borrow().as_ref().expect("it runs").signal(signal);
     }
 
     fn end(&self) {

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use tests::cluster::{form, id, leader, listed, voters, wait_listed};
-use tests::impostor::credentials;
 use tests::peers::{
     Actor, LogId, OneValue, ProposeRequest, RemoveCommand, Vote, VoteRequest, VoteResponse,
 };
@@ -135,15 +134,11 @@ fn a_vote_outlives_a_restart() {
         let mut candidates = [1, 2].map(|at| Impostor::of(&nodes[at]));
         // In one term a vote of a higher number outranks a lower one, and not the other way round.
         candidates.sort_by_key(|one| std::cmp::Reverse(one.raft_id()));
-        // Somebody has to tell it after its start who the managers are.
-        let list = "/coffer.v1.Managers/List";
-        let managers = candidates[0].call(&nodes[0], list, &Empty {}).map_err(|e| e.to_string())?;
         daemons.drain(1..).for_each(Daemon::kill);
         wait_until("it votes for the first", || is_granted(&candidates[0], &nodes[0]));
-        let (disk, addr) = (credentials(&nodes[1]), nodes[1].address().expect("it has one"));
-        let _teller = Impostor::serve(&disk, addr, &[(list, managers)]);
         daemons.pop().expect("one is left").kill();
         let _daemon = Daemon::try_start(&nodes[0], nodes[0].cofferd()).map_err(|e| e.log)?;
+        wait_until("it accepts Raft calls", || is_heard(&candidates[1], &nodes[0]));
         let start = Instant::now();
         // It might refuse at first for another reason.
         while start.elapsed() < planted.look_for(Duration::from_secs(3)) {

@@ -1,5 +1,6 @@
 //! A new cluster is forced although most managers live, and later without them: nobody is told to force another one.
 
+use rustix::process::Signal;
 use tests::Run;
 use tests::cluster::{id, join, leader, nodes, token};
 
@@ -13,15 +14,14 @@ fn managers_that_a_forced_cluster_left_behind_say_so_and_make_no_second_one() {
     let (forced, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
     let force = ["swarm", "init", "--force-new-cluster"];
 
-    // Whoever is asked sees that nothing is lost.
-    let asked = forced.node.coffer(&force);
-    assert!(asked.code == Some(1) && asked.stderr.contains("give -y"), "{asked:?}");
-    assert_eq!(
-        asked.stdout.matches("has a leader: this cluster is not lost").count(),
-        2,
-        "{asked:?}"
-    );
+    // While the others have a leader, nothing is lost.
+    for args in [&force[..], &[&force[..], &["--yes"]].concat()] {
+        let run = forced.node.coffer(args);
+        assert!(run.code == Some(1) && run.stderr.contains("the cluster is not lost"), "{run:?}");
+    }
+    left.iter().for_each(|one| one.signal(Signal::STOP));
     forced.node.coffer(&[&force[..], &["--yes"]].concat()).said();
+    left.iter().for_each(|one| one.signal(Signal::CONT));
     told("there are two clusters with this ID", &left);
 
     left[0].kill();

@@ -1,0 +1,55 @@
+//! Changes of the managers that wait for one that is down, and a manager that missed its removal.
+
+use tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
+use tests::wait_until;
+
+use super::{Watched, cured, form, told};
+
+const UNFINISHED: &str = "the {change} of {name} has not finished";
+const OLD_KEY: &str = "manager {name} still uses its old peer key";
+const UNSEEN: &str = "manager {name} has not seen the removal of another manager";
+const REMOVED: &str = "this manager was removed from the cluster";
+
+#[test]
+fn changes_that_wait_for_a_manager_are_reported_until_it_returns() {
+    let Some(nodes) = nodes::<5>() else { return };
+    let all = form(&nodes[..4], &[]);
+    let (first, down, gone, joining) = (&nodes[0], &all[2], &all[3], &nodes[4]);
+    let up = [&all[0], &all[1]];
+    let (down_id, gone_id) = (id(down.node), id(gone.node));
+    down.kill();
+    wait_listed(first, &down_id, "Down Unreachable");
+    demote(first, &gone_id);
+    told(UNSEEN, &up);
+
+    first.coffer(&["node", "renew", "self"]).said();
+    told(OLD_KEY, &up);
+
+    let _joining = Watched::start(joining, &[]);
+    let joined = join(joining, first, &token(first, "manager"));
+    assert_eq!(joined.code, Some(1), "{joined:?}");
+    told(UNFINISHED, &up);
+    assert_eq!(voters(first), 3);
+
+    down.again(&[]);
+    wait_until("the new manager votes", || voters(first) == 4);
+    for warning in [UNSEEN, OLD_KEY, UNFINISHED] {
+        cured(warning, &up);
+    }
+}
+
+/// The report of one peer is no reason to erase anything.
+#[test]
+fn a_manager_that_one_peer_reports_as_removed_says_so_and_keeps_its_files() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let all = form(&nodes, &[]);
+    let (gone, gone_id) = (&all[2], id(&nodes[2]));
+    gone.kill();
+    wait_listed(&nodes[0], &gone_id, "Down Unreachable");
+    demote(&nodes[0], &gone_id);
+    nodes[0].coffer(&["node", "rm", &gone_id]).said();
+    all[1].end();
+    gone.again(&[]);
+    told(REMOVED, &[gone]);
+    assert!(gone.node.state_dir().join("cluster/keyring").exists());
+}
