@@ -286,7 +286,7 @@ pub(crate) enum SwarmCommand {
     #[command(after_help = "Examples:\n  coffer swarm update --autolock=true\n  \
                       coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
     Update(UpdateSwarmArgs),
-    /// Show the unlock key
+    /// Show the unlock key, and activate it if it is pending
     #[command(after_help = "Example:\n  coffer swarm unlock-key --rotate")]
     UnlockKey {
         /// Only display the key

@@ -60,6 +60,9 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::objects::Initialized;
 use crate::objects::JoinTokens;
 use crate::objects::KeyStatus;
+use crate::objects::LockedDisks;
+use crate::objects::PendingKey;
+use crate::objects::UnlockKeys;
 use crate::session::LoginEnded;
 use crate::session::Session;
 pub(crate) use access::Binding;
@@ -275,34 +278,40 @@ impl Client {
         Ok(Answers::new(&self.host, stream, true, |answer| convert::key_status(answer.status)))
     }
 
-    /// Changes settings and autolock; gives the unlock key if this turned autolock on. A dry run says whether that would be
-    /// refused.
+    /// Changes settings and autolock, and returns the pending key that turns autolock on, if any.
+    /// A dry run only reports whether the change would be refused.
     pub(crate) async fn update_swarm(
         &self,
         args: &UpdateSwarmArgs,
         dry_run: bool,
-    ) -> Result<Option<Zeroizing<String>>, CallError> {
+    ) -> Result<Option<PendingKey>, CallError> {
         let settings = Some(swarm_settings(&args.settings));
         let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
-        let key = self.ask(self.swarm().update(request)).await?.unlock_key;
-        Ok((!key.is_empty()).then(|| Zeroizing::new(key)))
+        self.ask(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
     }
 
-    /// Has the daemon's disk follow at once. Gives whether the audit stays partly under an earlier key.
-    pub(crate) async fn await_lock(&self) -> Result<bool, CallError> {
+    /// Activates the pending unlock key of this version.
+    pub(crate) async fn activate_unlock_key(&self, version: u32) -> Result<(), CallError> {
+        let request = v1::ActivateUnlockKeyRequest { version };
+        self.ask(self.swarm().activate_unlock_key(request)).await.map(drop)
+    }
+
+    /// Waits until the managers have applied the last autolock change to their disks.
+    pub(crate) async fn await_lock(&self) -> Result<LockedDisks, CallError> {
         let mut swarm = self.swarm();
         let call = swarm.await_lock(v1::AwaitLockRequest {});
-        Ok(self.ask_within(JOIN_DEADLINE, call).await?.old_audit)
+        let response = self.ask_within(JOIN_DEADLINE, call).await?;
+        Ok(LockedDisks { has_old_audit: response.old_audit, unconfirmed: response.unconfirmed })
     }
 
-    /// The unlock key, made anew first if asked to; nothing while autolock is off.
-    pub(crate) async fn unlock_key(
-        &self,
-        rotate: bool,
-    ) -> Result<Option<Zeroizing<String>>, CallError> {
+    /// Returns the unlock keys. With `rotate`, first creates a new pending key.
+    pub(crate) async fn unlock_keys(&self, rotate: bool) -> Result<UnlockKeys, CallError> {
         let request = v1::UnlockKeyRequest { rotate, dry_run: false };
-        let key = self.ask(self.swarm().unlock_key(request)).await?.unlock_key;
-        Ok((!key.is_empty()).then(|| Zeroizing::new(key)))
+        let response = self.ask(self.swarm().unlock_key(request)).await?;
+        Ok(UnlockKeys {
+            active: Some(Zeroizing::new(response.unlock_key)).filter(|key| !key.is_empty()),
+            pending: response.pending_key.map(pending_key).transpose()?,
+        })
     }
 
     /// Unlocks the daemon's disk.
@@ -410,14 +419,18 @@ fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
 
 /// The answer to `init`; with an unlock key, if there is to be one.
 fn initialized(answer: v1::InitResponse, autolock: bool) -> Result<Initialized, CallError> {
-    let unlock_key =
-        autolock.then(|| filled(answer.unlock_key, "the unlock key").map(Zeroizing::new));
+    let unlock_key = autolock.then(|| pending_key(answer.pending_key.unwrap_or_default()));
     Ok(Initialized {
         node_id: filled(answer.node_id, "the node's ID")?,
         worker_token: filled(answer.worker_token, "the worker token")?,
         address: filled(answer.advertise_addr, "the manager's address")?,
         unlock_key: unlock_key.transpose()?,
     })
+}
+
+fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {
+    let text = Zeroizing::new(filled(pending.key, "the unlock key")?);
+    Ok(PendingKey { text, version: pending.version })
 }
 
 fn not_understood(what: impl Into<String>) -> CallError {

@@ -22,7 +22,27 @@ pub(crate) struct Initialized {
     pub(crate) node_id: String,
     pub(crate) worker_token: String,
     pub(crate) address: String,
-    pub(crate) unlock_key: Option<Zeroizing<String>>,
+    pub(crate) unlock_key: Option<PendingKey>,
+}
+
+/// A new unlock key, to be activated after it has been printed.
+pub(crate) struct PendingKey {
+    pub(crate) text: Zeroizing<String>,
+    pub(crate) version: u32,
+}
+
+/// The unlock keys of a cluster.
+pub(crate) struct UnlockKeys {
+    pub(crate) active: Option<Zeroizing<String>>,
+    pub(crate) pending: Option<PendingKey>,
+}
+
+/// The result of waiting for the managers' disks after an autolock change.
+pub(crate) struct LockedDisks {
+    /// Whether older audit records still use the earlier disk key.
+    pub(crate) has_old_audit: bool,
+    /// Host names of the managers that have not confirmed the change.
+    pub(crate) unconfirmed: Vec<String>,
 }
 
 /// What a manager holds whose cluster may be lost.

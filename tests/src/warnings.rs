@@ -97,6 +97,7 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "a_sink_that_cannot_be_written_is_told_of_and_catches_up",
     ),
+    other("a new unlock key is pending", &[], "an_unlock_key_that_was_not_printed_locks_no_disk"),
     other("no backups are scheduled", &[], ALONE),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),

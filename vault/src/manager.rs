@@ -84,7 +84,7 @@ use reports::Reports;
 pub use crate::storage::diskkey::Locked;
 pub use access::{AccessError, Guess, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
-pub use autolock::LockingError;
+pub use autolock::{LockingError, UnlockKeys};
 pub use crl::CrlRefused;
 pub use external::ExternalError;
 pub use files::Files;

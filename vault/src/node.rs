@@ -27,7 +27,6 @@ use vault_core::node::{Availability, Role};
 use vault_core::seal::Kind;
 use vault_core::settings::SettingsChange;
 use vault_core::time::Timestamp;
-use vault_core::unlock::UnlockKey;
 use zeroize::Zeroizing;
 
 use crate::agent::log_broker::Broker;
@@ -163,8 +162,8 @@ pub struct Tokens {
 pub struct Founded {
     pub node_id: NodeId,
     pub tokens: Tokens,
-    /// With autolock.
-    pub unlock_key: Option<UnlockKey>,
+    /// The first unlock key, if autolock is on.
+    pub unlock_key: Option<manager::Locked>,
 }
 
 /// Where this node stands in the cluster.
@@ -493,7 +492,7 @@ impl Daemon {
         tracing::info!(node = %node_id, "cluster founded");
         self.start_manager(Arc::clone(&manager), port).await;
         feature_level::risen(&manager).await;
-        let unlock_key = manager.locked_under().await?.map(|locked| locked.key);
+        let unlock_key = manager.unlock_keys(crate::raft::Freshness::Newest).await?.active;
         Ok(Founded { node_id, tokens: self.join_tokens().await?, unlock_key })
     }
 

@@ -27,6 +27,7 @@ use crate::codec::Wiped;
 use crate::codec::WipingCodec;
 use crate::limits::BACKUP_DEADLINE;
 use crate::limits::BACKUP_PIECE_BYTES;
+use crate::objects::PendingKey;
 
 /// What a backup is opened with: one of them is not empty.
 pub(crate) struct BackupKey {
@@ -40,7 +41,7 @@ pub(crate) struct Restored {
     pub(crate) node_id: String,
     pub(crate) recovery_epoch: u32,
     /// The new one, if the cluster has autolock.
-    pub(crate) unlock_key: Option<Zeroizing<String>>,
+    pub(crate) unlock_key: Option<PendingKey>,
 }
 
 /// A backup's bytes, as they come.
@@ -167,9 +168,9 @@ impl Client {
     ) -> Result<Restored, SendError> {
         let answer: v1::RestoreBackupResponse =
             self.send_file("Restore", key, advertise_addr, Box::new(file)).await?;
-        let v1::RestoreBackupResponse { header: found, node_id, recovery_epoch, unlock_key } =
+        let v1::RestoreBackupResponse { header: found, node_id, recovery_epoch, pending_key } =
             answer;
-        let unlock_key = (!unlock_key.is_empty()).then(|| Zeroizing::new(unlock_key));
+        let unlock_key = pending_key.map(super::pending_key).transpose()?;
         Ok(Restored { header: header(found)?, node_id, recovery_epoch, unlock_key })
     }
 

@@ -18,7 +18,7 @@ use crate::client::BackupHeader;
 use crate::client::Client;
 use crate::client::Restored;
 use crate::client::SendError;
-use crate::commands::lock::unlock_text;
+use crate::commands::lock;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human;
@@ -135,10 +135,9 @@ async fn restore(
     say_what_takes_long(&key.passphrase);
     let sent = client.restore_backup(key, advertise_addr, file).await;
     let restored = sent.map_err(|error| failure(path, error))?;
-    out::line(restored_text(&restored))?;
+    out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
-        out::line(format_args!("\nThe unlock key is new as well. {}", unlock_text(key)))?;
-        // Shown first: without the key a locked disk is lost.
+        lock::print_and_activate(&client, "\nThe unlock key is new as well. ", key).await?;
         client.await_lock().await?;
     }
     if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {

@@ -11,6 +11,9 @@ use crate::client::Refusal;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::host::Reading;
+use crate::objects::LockedDisks;
+use crate::objects::PendingKey;
+use crate::objects::UnlockKeys;
 use crate::out;
 use crate::plaintext::ReadError;
 use crate::prompt;
@@ -20,6 +23,13 @@ const KEY_BYTES_MAX: usize = 1_024;
 
 const MAY_BE_OLD: &str = "Without a majority of managers, this is what this manager knows. It may be old: \
                           the key may have been rotated while this manager was away.";
+
+const STILL_PENDING: &str = "This is the active key. A new key is pending: run \
+                             'coffer swarm unlock-key' without --quiet to show and activate it.";
+const WAS_PENDING: &str = "This key was pending because an earlier command did not finish. \
+                           It is now active.";
+const MAY_BE_PENDING: &str = "The new unlock key may not be active. Keep it and any previous key \
+                              until 'coffer swarm unlock-key' succeeds.";
 
 /// Why a command about autolock goes no further. Swarm's words.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,10 +42,14 @@ pub(crate) enum LockError {
     NoKey,
     #[error("invalid key string")]
     Text,
+    #[error(
+        "cannot print the new unlock key: {0}; it stays pending until you run 'coffer swarm unlock-key'"
+    )]
+    NotPrinted(String),
 }
 
 /// What is said of the unlock key.
-pub(crate) fn unlock_text(key: &str) -> String {
+fn unlock_text(key: &str) -> String {
     format!(
         "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
          command and provide the following key:\n\n    {key}\n\n\
@@ -44,58 +58,108 @@ pub(crate) fn unlock_text(key: &str) -> String {
     )
 }
 
-/// Has this manager's disk follow a change of autolock, and says what that means. There is a key if it was turned on.
-pub(crate) async fn follow(client: &Client, key: Option<Zeroizing<String>>) -> Result<(), Failure> {
+/// Prints a pending key with its instructions after `preface`, and then activates it.
+pub(crate) async fn print_and_activate(
+    client: &Client,
+    preface: &str,
+    key: &PendingKey,
+) -> Result<(), Failure> {
+    let printed = out::line(format_args!("{preface}{}", unlock_text(&key.text)));
+    activate_if_printed(client, key, printed).await
+}
+
+/// Activates a key only if printing it succeeded: a disk that is locked under an unseen key is lost.
+async fn activate_if_printed(
+    client: &Client,
+    key: &PendingKey,
+    printed: std::io::Result<()>,
+) -> Result<(), Failure> {
+    // Unlike in other commands, a closed pipe is a failure here.
+    printed.map_err(|error| LockError::NotPrinted(error.to_string()))?;
+    let activated = client.activate_unlock_key(key.version).await;
+    Ok(activated.inspect_err(|_| out::error_line(MAY_BE_PENDING))?)
+}
+
+/// Finishes `swarm update --autolock`. There is a key if autolock is being turned on.
+pub(crate) async fn follow(client: &Client, key: Option<PendingKey>) -> Result<(), Failure> {
     if let Some(key) = &key {
-        // Before anything is locked: without the key a locked disk is lost.
-        out::line(unlock_text(key))?;
+        print_and_activate(client, "", key).await?;
     }
-    let old_audit = client.await_lock().await?;
-    if key.is_some() {
+    wait_for_disks(client, key.is_some()).await
+}
+
+/// Waits for the managers' disks, and names the managers that have not confirmed the change.
+async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
+    let LockedDisks { has_old_audit, unconfirmed } = client.await_lock().await?;
+    if is_first_key {
         out::error_line(
-            "This manager's disk is locked, its log, snapshot and node key are new. The other managers follow \
-             in a few seconds, and the data key is then rotated. Old copies of this disk still hold the CA's key: run 'coffer swarm ca --rotate'.",
+            "This manager's disk is locked, and its log, snapshot and node key are new. The data \
+             key will be rotated in a few seconds. Old copies of this disk still hold the CA's \
+             key: run 'coffer swarm ca --rotate'.",
         );
-        if old_audit {
+        if has_old_audit {
             out::error_line(
                 "Records of the audit from before stay under the earlier disk key; they hold no value.",
             );
         }
     }
+    if !unconfirmed.is_empty() {
+        out::error_line(format_args!(
+            "These managers have not confirmed the change: {}. Their disks stay as they were until \
+             they are running, unlocked and connected. Keep any previous unlock key until then.",
+            unconfirmed.join(", ")
+        ));
+    }
     Ok(())
 }
 
-/// Shows the unlock key, alone or with what it is for.
+/// Shows the unlock key, and activates it if it is pending.
 pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let key =
-        if rotate { client.unlock_key(true).await? } else { known_key(host, &client).await? };
-    let key = key.ok_or(LockError::NoKey)?;
-    if quiet {
-        out::line(key.as_str())?;
-    } else {
-        if rotate {
-            out::line("Successfully rotated manager unlock key.\n")?;
+    let UnlockKeys { active, pending } =
+        if rotate { client.unlock_keys(true).await? } else { known_keys(host, &client).await? };
+    let print = |preface: &str, key: &str| {
+        if quiet {
+            out::line(key)
+        } else {
+            out::line(format_args!("{preface}{}", unlock_text(key)))
         }
-        out::line(unlock_text(&key))?;
+    };
+    let Some(pending) = pending else {
+        return Ok(print("", &active.ok_or(LockError::NoKey)?)?);
+    };
+    let previous = active.as_ref().filter(|active| !rotate && **active != pending.text);
+    if quiet && let Some(active) = previous {
+        // A script that pipes the key into `swarm unlock` needs the active key, and stores nothing.
+        print("", active)?;
+        out::error_line(STILL_PENDING);
+        return Ok(());
     }
-    if rotate {
-        // After the key was shown: it holds, whether this disk has followed or not.
-        client.await_lock().await?;
+    let preface = if rotate { "Successfully rotated manager unlock key.\n\n" } else { "" };
+    let printed = print(preface, &pending.text).and_then(|()| {
+        // The cluster forgets the previous key at the activation.
+        let Some(previous) = previous else { return Ok(()) };
+        let text = "Managers that are locked or down now still need the previous key:";
+        out::line(format_args!("\n{text} {}", previous.as_str()))
+    });
+    activate_if_printed(&client, &pending, printed).await?;
+    if !rotate {
+        out::error_line(WAS_PENDING);
     }
-    Ok(())
+    wait_for_disks(&client, active.is_none()).await
 }
 
-/// The cluster's key, or without a leader the one that this manager knows: locked managers may be what the majority lacks.
-async fn known_key(host: &Host, client: &Client) -> Result<Option<Zeroizing<String>>, CallError> {
+/// Returns the cluster's keys. Without a leader, returns the active key that this manager knows:
+/// the missing managers may be locked, and nothing can be activated.
+async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallError> {
     tokio::select! {
         biased;
-        key = Box::pin(client.unlock_key(false)) => return key,
+        keys = Box::pin(client.unlock_keys(false)) => return keys,
         () = Box::pin(client.until_leaderless()) => {}
     }
-    let key = Client::connect(&host.reading(Reading::Stale)).await?.unlock_key(false).await?;
+    let keys = Client::connect(&host.reading(Reading::Stale)).await?.unlock_keys(false).await?;
     out::error_line(MAY_BE_OLD);
-    Ok(key)
+    Ok(UnlockKeys { pending: None, ..keys })
 }
 
 /// Unlocks this node's manager. The key comes from the terminal or standard input, never from an argument.

@@ -11,7 +11,6 @@ use crate::client::Client;
 use crate::client::StatusResponse;
 use crate::clock;
 use crate::commands::lock;
-use crate::commands::lock::unlock_text;
 use crate::commands::role_progress;
 use crate::commands::root;
 use crate::commands::versioned::confirm;
@@ -73,14 +72,18 @@ pub(crate) async fn init(
         // It is founded under a root of its own: the external CA is asked by a node of the swarm.
         if let Err(error) = root::change_to(&client, wanted).await {
             out::error_line(SWARM_WITHOUT_EXTERNAL);
+            // The swarm exists, and its disk is already locked.
+            if let Some(key) = &made.unlock_key {
+                lock::print_and_activate(&client, "", key).await?;
+            }
             return Err(error);
         }
         made.worker_token = client.join_tokens().await?.worker;
     }
-    out::line(init_text(&made))?;
-    out::line(FIRST_PERSON)?;
+    out::progress(init_text(&made))?;
+    out::progress(FIRST_PERSON)?;
     match &made.unlock_key {
-        Some(key) => Ok(out::line(format_args!("\n{}", unlock_text(key)))?),
+        Some(key) => lock::print_and_activate(&client, "\n", key).await,
         None => Ok(()),
     }
 }
@@ -238,7 +241,7 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
         client.schedule_backups(&args, false).await?;
     }
     let key = if is_update { client.update_swarm(&args, false).await? } else { None };
-    out::line("Swarm updated.")?;
+    out::progress("Swarm updated.")?;
     if args.autolock.is_none() {
         return Ok(());
     }

@@ -72,6 +72,10 @@ pub(crate) struct Kept {
     pub(crate) is_silent: bool,
 }
 
+fn pending(key: &str) -> v1::PendingUnlockKey {
+    v1::PendingUnlockKey { key: key.to_owned(), version: 1 }
+}
+
 /// A running fake and its socket.
 pub(crate) struct Fake {
     scratch: Scratch,
@@ -182,7 +186,7 @@ impl Swarm for Answers {
             advertise_addr: "127.0.0.1:2377".to_owned(),
             index: 1,
             found: None,
-            unlock_key: UNLOCK_KEY.to_owned(),
+            pending_key: Some(pending(UNLOCK_KEY)),
         })
     }
 
@@ -191,8 +195,10 @@ impl Swarm for Answers {
         request: Request<v1::UpdateSwarmRequest>,
     ) -> Answer<v1::UpdateSwarmResponse> {
         let is_on = request.into_inner().autolock == Some(true);
-        let unlock_key = if is_on { UNLOCK_KEY.to_owned() } else { String::new() };
-        answer(v1::UpdateSwarmResponse { unlock_key, index: 1 })
+        answer(v1::UpdateSwarmResponse {
+            pending_key: is_on.then(|| pending(UNLOCK_KEY)),
+            index: 1,
+        })
     }
 
     async fn unlock_key(
@@ -202,8 +208,15 @@ impl Swarm for Answers {
         if !self.kept().initialized {
             return answer(v1::UnlockKeyResponse::default());
         }
-        let key = if request.into_inner().rotate { "SWMKEY-1-new" } else { UNLOCK_KEY };
-        answer(v1::UnlockKeyResponse { unlock_key: key.to_owned() })
+        let pending_key = request.into_inner().rotate.then(|| pending("SWMKEY-1-new"));
+        answer(v1::UnlockKeyResponse { unlock_key: UNLOCK_KEY.to_owned(), pending_key })
+    }
+
+    async fn activate_unlock_key(
+        &self,
+        _: Request<v1::ActivateUnlockKeyRequest>,
+    ) -> Answer<v1::ActivateUnlockKeyResponse> {
+        answer(v1::ActivateUnlockKeyResponse {})
     }
 
     async fn unlock(&self, _: Request<v1::UnlockRequest>) -> Answer<v1::UnlockResponse> {
@@ -211,7 +224,7 @@ impl Swarm for Answers {
     }
 
     async fn await_lock(&self, _: Request<v1::AwaitLockRequest>) -> Answer<v1::AwaitLockResponse> {
-        answer(v1::AwaitLockResponse { old_audit: true })
+        answer(v1::AwaitLockResponse { old_audit: true, unconfirmed: Vec::new() })
     }
 
     async fn inspect(

@@ -65,7 +65,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -127,6 +127,9 @@ pub mod command {
         SetAutolock(super::SetAutolock),
         #[prost(message, tag = "41")]
         RotateUnlockKey(super::Sealed),
+        /// The pending key of this version, sealed as the active one.
+        #[prost(message, tag = "140")]
+        ActivateUnlockKey(super::VersionedUnlockKey),
         /// As use_epoch, with which key is meant.
         #[prost(message, tag = "42")]
         UseKey(super::UseKey),
@@ -550,6 +553,9 @@ pub struct Cluster {
     pub unlock_key: ::core::option::Option<Sealed>,
     #[prost(uint32, tag = "10")]
     pub lock_version: u32,
+    /// Absent unless a new unlock key is waiting for its activation.
+    #[prost(message, optional, tag = "140")]
+    pub pending_unlock_key: ::core::option::Option<VersionedUnlockKey>,
     /// Absent while nobody ever asked for backups.
     #[prost(message, optional, tag = "11")]
     pub backups: ::core::option::Option<Backups>,
@@ -1264,9 +1270,16 @@ pub struct UseKey {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAutolock {
-    /// Absent to turn it off.
+    /// The new pending key. Absent to turn autolock off.
     #[prost(message, optional, tag = "1")]
     pub unlock_key: ::core::option::Option<Sealed>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionedUnlockKey {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    #[prost(message, optional, tag = "2")]
+    pub key: ::core::option::Option<Sealed>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {

@@ -4179,9 +4179,9 @@ pub struct UpdateSwarmRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateSwarmResponse {
-    /// Set if this call turned autolock on.
-    #[prost(string, tag = "1")]
-    pub unlock_key: ::prost::alloc::string::String,
+    /// Set if this call asked for autolock while it was off.
+    #[prost(message, optional, tag = "140")]
+    pub pending_key: ::core::option::Option<PendingUnlockKey>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -4195,10 +4195,27 @@ pub struct UnlockKeyRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockKeyResponse {
-    /// Empty while autolock is off.
+    /// The active key; empty while autolock is off.
     #[prost(string, tag = "1")]
     pub unlock_key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "140")]
+    pub pending_key: ::core::option::Option<PendingUnlockKey>,
 }
+/// A new unlock key that is waiting for `ActivateUnlockKey`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingUnlockKey {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivateUnlockKeyRequest {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivateUnlockKeyResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlockRequest {
     #[prost(string, tag = "1")]
@@ -4208,11 +4225,14 @@ pub struct UnlockRequest {
 pub struct UnlockResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockResponse {
     /// Whether records of the audit are still under a disk key that lay in the clear.
     #[prost(bool, tag = "1")]
     pub old_audit: bool,
+    /// Host names of the other managers that have not confirmed the change.
+    #[prost(string, repeated, tag = "140")]
+    pub unconfirmed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitResponse {
@@ -4225,9 +4245,9 @@ pub struct InitResponse {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// With autolock.
-    #[prost(string, tag = "6")]
-    pub unlock_key: ::prost::alloc::string::String,
+    /// Set with autolock. The disk already uses this key; activating it confirms that it was shown.
+    #[prost(message, optional, tag = "140")]
+    pub pending_key: ::core::option::Option<PendingUnlockKey>,
     /// What was found, if a new cluster was forced.
     #[prost(message, optional, tag = "5")]
     pub found: ::core::option::Option<RemainsFound>,
@@ -4384,6 +4404,9 @@ pub struct StatusResponse {
     /// Whether managers lock their disks.
     #[prost(bool, tag = "22")]
     pub autolock: bool,
+    /// Whether a new unlock key is waiting for its activation.
+    #[prost(bool, tag = "140")]
+    pub unlock_key_pending: bool,
     /// Bytes of the disk that stay free: below, writes are refused.
     #[prost(uint64, tag = "23")]
     pub disk_reserve: u64,
@@ -5370,9 +5393,9 @@ pub struct RestoreBackupResponse {
     pub node_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub recovery_epoch: u32,
-    /// The new unlock key; empty if the cluster has no autolock.
-    #[prost(string, tag = "4")]
-    pub unlock_key: ::prost::alloc::string::String,
+    /// Set if the backup had autolock on. The disk is not locked until this key is activated.
+    #[prost(message, optional, tag = "140")]
+    pub pending_key: ::core::option::Option<PendingUnlockKey>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Service {
@@ -6114,7 +6137,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Update"));
             self.inner.unary(req, path, codec).await
         }
-        /// What locked managers open with; made anew first if asked to.
+        /// Returns the active and the pending unlock key. A rotation first creates a new pending key.
         pub async fn unlock_key(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockKeyRequest>,
@@ -6138,6 +6161,31 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "UnlockKey"));
             self.inner.unary(req, path, codec).await
         }
+        /// Activates a pending unlock key. Call it only after the key has been shown or stored.
+        pub async fn activate_unlock_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActivateUnlockKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivateUnlockKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/coffer.v1.Swarm/ActivateUnlockKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("coffer.v1.Swarm", "ActivateUnlockKey"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Opens this manager's disk. Answers as soon as it is open, whatever the other managers do.
         pub async fn unlock(
             &mut self,
@@ -6157,8 +6205,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Unlock"));
             self.inner.unary(req, path, codec).await
         }
-        /// For whoever turned autolock on or off and has the unlock key by now: this manager's disk follows at
-        /// once. Answers when it has.
+        /// Waits until the managers' disks use the active unlock key, or none if autolock is off.
         pub async fn await_lock(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitLockRequest>,
@@ -6341,7 +6388,7 @@ pub mod swarm_server {
             tonic::Response<super::UpdateSwarmResponse>,
             tonic::Status,
         >;
-        /// What locked managers open with; made anew first if asked to.
+        /// Returns the active and the pending unlock key. A rotation first creates a new pending key.
         async fn unlock_key(
             &self,
             request: tonic::Request<super::UnlockKeyRequest>,
@@ -6349,13 +6396,20 @@ pub mod swarm_server {
             tonic::Response<super::UnlockKeyResponse>,
             tonic::Status,
         >;
+        /// Activates a pending unlock key. Call it only after the key has been shown or stored.
+        async fn activate_unlock_key(
+            &self,
+            request: tonic::Request<super::ActivateUnlockKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ActivateUnlockKeyResponse>,
+            tonic::Status,
+        >;
         /// Opens this manager's disk. Answers as soon as it is open, whatever the other managers do.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
         ) -> std::result::Result<tonic::Response<super::UnlockResponse>, tonic::Status>;
-        /// For whoever turned autolock on or off and has the unlock key by now: this manager's disk follows at
-        /// once. Answers when it has.
+        /// Waits until the managers' disks use the active unlock key, or none if autolock is off.
         async fn await_lock(
             &self,
             request: tonic::Request<super::AwaitLockRequest>,
@@ -6807,6 +6861,51 @@ pub mod swarm_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UnlockKeySvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Swarm/ActivateUnlockKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct ActivateUnlockKeySvc<T: Swarm>(pub Arc<T>);
+                    impl<
+                        T: Swarm,
+                    > tonic::server::UnaryService<super::ActivateUnlockKeyRequest>
+                    for ActivateUnlockKeySvc<T> {
+                        type Response = super::ActivateUnlockKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ActivateUnlockKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Swarm>::activate_unlock_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ActivateUnlockKeySvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -13122,6 +13221,9 @@ pub struct ReportResponse {
     /// What is to be looked at on its node, and to be seen there alone.
     #[prost(message, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
+    /// The last change of autolock or of the unlock key that it has applied to its disk.
+    #[prost(uint32, tag = "140")]
+    pub lock_version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FollowerState {

@@ -2,10 +2,14 @@
 
 mod disk;
 mod locked;
+mod pending;
 mod several;
 
 use std::fs;
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 
+use tests::wait::PATIENCE;
 use tests::{Node, Run, wait_until};
 use vault::storage::diskkey::{self, DiskKey};
 use vault_core::unlock::UnlockKey;
@@ -62,4 +66,42 @@ fn parsed(key: &str) -> UnlockKey {
 fn is_locked(node: &Node) -> bool {
     let status = node.coffer(&["status", "--format", "json"]).stdout;
     status.contains("\"Locked\":true")
+}
+
+/// Sends a request to Docker's API without reading the response.
+fn docker_send(node: &Node, request: &str, body: &str) -> UnixStream {
+    let mut connection = UnixStream::connect(node.socket()).unwrap();
+    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    let length = body.len();
+    let request = format!("{request} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
+    connection.write_all(request.as_bytes()).unwrap();
+    connection
+}
+
+/// Sends a request to Docker's API and returns the whole response.
+fn docker(node: &Node, request: &str, body: &str) -> String {
+    let mut answer = String::new();
+    docker_send(node, request, body).read_to_string(&mut answer).unwrap();
+    answer
+}
+
+/// Returns the request line of an update to the swarm's current version.
+fn docker_update(node: &Node, query: &str) -> String {
+    let shown = docker(node, "GET /swarm", "");
+    let (_, index) = shown.split_once(r#""Version":{"Index":"#).expect("it has one");
+    let index: String = index.chars().take_while(char::is_ascii_digit).collect();
+    format!("POST /swarm/update?version={index}{query}")
+}
+
+/// Runs a command whose standard output cannot be written. Asserts that it fails, and returns its
+/// standard error.
+#[track_caller]
+pub(crate) fn run_unread(node: &Node, args: &[&str]) -> String {
+    // Unlike a closed pipe, this cannot be kept open by a process that another test is starting.
+    let (reader, writer) = UnixStream::pair().unwrap();
+    reader.shutdown(std::net::Shutdown::Read).unwrap();
+    let output =
+        node.coffer_command(args).stdout(std::os::fd::OwnedFd::from(writer)).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }

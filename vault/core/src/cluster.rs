@@ -29,8 +29,10 @@ pub struct Cluster {
     pub level_version: String,
     /// What the managers' disks are locked under. There is one while autolock is on.
     pub unlock_key: Option<Sealed>,
-    /// Counts every change of it, so that each manager sees whether it has followed.
+    /// The version of the active key. It also rises when autolock is turned off.
     pub lock_version: u32,
+    /// A new unlock key that no client has confirmed showing yet.
+    pub pending_unlock_key: Option<VersionedUnlockKey>,
     /// Backups that are made by themselves.
     pub backups: Backups,
     /// Which root that is, and one that comes.
@@ -39,6 +41,13 @@ pub struct Cluster {
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
     pub settings: Settings,
+}
+
+/// A sealed unlock key and its version. No two keys of a cluster have the same version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionedUnlockKey {
+    pub version: u32,
+    pub key: Sealed,
 }
 
 /// What managers prove themselves to people with. It signs nothing else, and the nodes' root signs nothing for people.
@@ -76,6 +85,21 @@ impl Cluster {
         }
     }
 
+    /// Returns whether autolock is on, or will be once the pending key is activated.
+    pub fn wants_autolock(&self) -> bool {
+        self.unlock_key.is_some() || self.pending_unlock_key.is_some()
+    }
+
+    /// Returns the version of the active unlock key, if there is one.
+    pub fn active_lock_version(&self) -> Option<u32> {
+        self.unlock_key.as_ref().map(|_| self.lock_version)
+    }
+
+    /// Returns the version of the pending unlock key, if there is one.
+    pub fn pending_lock_version(&self) -> Option<u32> {
+        self.pending_unlock_key.as_ref().map(|pending| pending.version)
+    }
+
     /// One of the cluster's own sealed values.
     pub fn sealed(&self, kind: Kind) -> Option<&Sealed> {
         match kind {
@@ -83,6 +107,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&self.worker_token),
             Kind::ManagerToken => Some(&self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_ref(),
+            Kind::PendingUnlockKey => self.pending_unlock_key.as_ref().map(|one| &one.key),
             Kind::AuditKey => self.audit.key.as_ref(),
             Kind::ApiRootKey => self.api_root.as_ref().map(|root| &root.key),
             Kind::SecretValue | Kind::ConfigValue => None,
@@ -95,6 +120,7 @@ impl Cluster {
             Kind::WorkerToken => Some(&mut self.worker_token),
             Kind::ManagerToken => Some(&mut self.manager_token),
             Kind::UnlockKey => self.unlock_key.as_mut(),
+            Kind::PendingUnlockKey => self.pending_unlock_key.as_mut().map(|one| &mut one.key),
             Kind::AuditKey => self.audit.key.as_mut(),
             Kind::ApiRootKey => self.api_root.as_mut().map(|root| &mut root.key),
             Kind::SecretValue | Kind::ConfigValue => None,

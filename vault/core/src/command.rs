@@ -11,7 +11,7 @@ use crate::access::{self, AccessRefusal, Caller};
 use crate::attribution::{Attribution, Note};
 use crate::audit;
 use crate::backups;
-use crate::cluster::{ApiRoot, Cluster};
+use crate::cluster::{ApiRoot, Cluster, VersionedUnlockKey};
 use crate::driver::Driver;
 use crate::event::Event;
 use crate::feature::Level;
@@ -149,10 +149,12 @@ pub enum Action {
     RedeemTicket(Redeem),
     /// It lets nobody in from now on.
     RevokeToken(TokenId),
-    /// Turns autolock on, with this unlock key unless there is one already, or off.
+    /// Sets a pending unlock key unless autolock is already on; `None` turns autolock off.
     SetAutolock(Option<Sealed>),
-    /// The unlock key is another one from now on. Refused while autolock is off.
+    /// Sets a pending unlock key. Refused if there is neither an active nor a pending one.
     RotateUnlockKey(Sealed),
+    /// Activates the pending unlock key. Refused if that key has another version.
+    ActivateUnlockKey(VersionedUnlockKey),
     /// Changes settings of the cluster.
     Configure(SettingsChange),
     /// The heads of a manager's audit, or the key that signs them.
@@ -214,6 +216,7 @@ impl Action {
             | Self::RotateToken(..)
             | Self::SetAutolock(_)
             | Self::RotateUnlockKey(_)
+            | Self::ActivateUnlockKey(_)
             | Self::Configure(_)
             | Self::Audit(_)
             | Self::Backup(_)

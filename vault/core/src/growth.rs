@@ -113,6 +113,7 @@ impl State {
             | Action::RevokeToken(_)
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
+            | Action::ActivateUnlockKey(_)
             | Action::Configure(_)
             | Action::Root(_)
             | Action::Access(_)

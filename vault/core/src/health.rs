@@ -78,6 +78,9 @@ pub struct Facts {
     pub memory_budget: u64,
     /// Values that wait to be sealed under the newest data key.
     pub is_rotating: bool,
+    /// Whether autolock is on, so that a silent manager may be waiting for the unlock key.
+    pub has_autolock: bool,
+    pub is_unlock_key_pending: bool,
     /// When the cluster was founded.
     pub founded_secs: u64,
     /// The node in whose name somebody has a certificate that no manager issued.
@@ -141,6 +144,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     consensus(facts, &mut all);
     managers(facts, &mut all);
     membership(&facts.roster, &mut all);
+    unlock_key(facts, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
@@ -200,7 +204,10 @@ fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
                 "{NO_LEADER}{}: changes fail, and so do reads without --stale",
                 missing(&facts.missing)
             ),
-            "start managers until more than half of them run; if they have other addresses now, with --advertise-addr and --manager-addr; if they are lost for good: coffer swarm init --force-new-cluster",
+            format!(
+                "{}start managers until more than half of them run; if they have other addresses now, with --advertise-addr and --manager-addr; if they are lost for good: coffer swarm init --force-new-cluster",
+                unlock_hint(facts, "each manager that restarted")
+            ),
         )),
     }
 }
@@ -222,7 +229,10 @@ fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             all.push(warning(
                 true,
                 format!("manager {name} does not answer"),
-                format!("look at cofferd on {name}; if it is gone for good: coffer node demote, then coffer node rm"),
+                format!(
+                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote, then coffer node rm",
+                    unlock_hint(facts, name)
+                ),
             ));
         } else if manager
             .matched
@@ -280,6 +290,25 @@ fn membership(roster: &Roster, all: &mut Vec<Warning>) {
                 format!("start {name} while the other managers are running, or demote it"),
             ));
         }
+    }
+}
+
+/// Returns the first thing to try when managers are silent. A locked one looks dead to the others.
+fn unlock_hint(facts: &Facts, managers: &str) -> String {
+    if facts.has_autolock {
+        format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")
+    } else {
+        String::new()
+    }
+}
+
+fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
+    if facts.is_unlock_key_pending {
+        all.push(warning(
+            false,
+            "a new unlock key is pending: the command that created it did not finish",
+            "run coffer swarm unlock-key, which shows the key and activates it, and store the key",
+        ));
     }
 }
 

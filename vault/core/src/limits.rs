@@ -331,11 +331,12 @@ pub const CERTIFICATE_WARN_SECS: u64 = 14 * 86_400;
 pub const UNLOCK_PAUSE: Duration = Duration::from_secs(1);
 /// Calls to a locked manager that are remembered until its audit can be written.
 pub const LOCKED_CALLS_KEPT: usize = 1_000;
-/// From when autolock went on until a manager locks its disk, unless it is told that the unlock key was
-/// handed over: without the key a locked disk is lost.
-pub const LOCK_GRACE: Duration = Duration::from_secs(2);
-/// How long a command waits for this manager's disk to be locked; it goes on without the command.
+/// Time that the other managers get to lock their disks before the leader rotates the data key.
+pub const KEY_AFTER_LOCK_DELAY: Duration = Duration::from_secs(4);
+/// How long a command waits for the managers to lock their disks. They continue without it.
 pub const LOCK_PATIENCE: Duration = Duration::from_secs(30);
+/// How long that command waits for managers that do not respond: they may be down or locked.
+pub const LOCK_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Disk keys that one manager remembers: one for each time that autolock went on while the audit still holds
 /// records of before.
 pub const DISK_KEYS_MAX: u16 = 64;

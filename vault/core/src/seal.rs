@@ -107,17 +107,19 @@ pub enum Kind {
     UnlockKey,
     ApiRootKey,
     AuditKey,
+    PendingUnlockKey,
 }
 
 impl Kind {
     /// The cluster's own values.
-    pub const OWN: [Self; 6] = [
+    pub const OWN: [Self; 7] = [
         Self::RootKey,
         Self::WorkerToken,
         Self::ManagerToken,
         Self::UnlockKey,
         Self::ApiRootKey,
         Self::AuditKey,
+        Self::PendingUnlockKey,
     ];
 
     /// What values of a secret or config are.
@@ -139,6 +141,7 @@ impl Kind {
             Self::UnlockKey => 6,
             Self::ApiRootKey => 7,
             Self::AuditKey => 8,
+            Self::PendingUnlockKey => 9,
         }
     }
 }
@@ -414,10 +417,10 @@ mod tests {
     }
 
     #[test]
-    fn kinds_keep_their_numbers_and_a_cluster_has_six_values_of_its_own() {
+    fn kinds_keep_their_numbers_and_a_cluster_has_seven_values_of_its_own() {
         use Kind::{
-            ApiRootKey, AuditKey, ConfigValue, ManagerToken, RootKey, SecretValue, UnlockKey,
-            WorkerToken,
+            ApiRootKey, AuditKey, ConfigValue, ManagerToken, PendingUnlockKey, RootKey,
+            SecretValue, UnlockKey, WorkerToken,
         };
         let all = [
             SecretValue,
@@ -428,8 +431,9 @@ mod tests {
             UnlockKey,
             ApiRootKey,
             AuditKey,
+            PendingUnlockKey,
         ];
-        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(all.map(Kind::number), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
         let own = all.into_iter().filter(|kind| ![SecretValue, ConfigValue].contains(kind));
         assert!(own.eq(Kind::OWN));
     }

@@ -265,6 +265,7 @@ impl State {
             Action::RevokeToken(id) => self.revoke_token(stamp, id),
             Action::SetAutolock(key) => self.set_autolock(stamp, key),
             Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
+            Action::ActivateUnlockKey(key) => self.activate_unlock_key(stamp, key),
             Action::Audit(step) => self.audit_step(step),
             Action::Backup(step) => self.backup(stamp, step),
             Action::Configure(change) => self.configure(stamp, change),

@@ -9,6 +9,7 @@ mod calls;
 mod credentials;
 mod engine;
 mod events;
+mod flush;
 mod info;
 mod logs;
 mod networks;
@@ -34,6 +35,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -69,9 +71,18 @@ pub async fn serve(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     backend: Backend,
 ) {
-    let service = service_fn(move |request| {
-        let backend = backend.clone();
-        async move { Ok::<_, Infallible>(route::answer(&backend, request).await) }
+    let (connection, flushes) = flush::watch(connection);
+    let service = service_fn(move |request: Request<_>| {
+        let (backend, flushes) = (backend.clone(), flushes.clone());
+        // The response to HEAD has no body, so it shows no key.
+        let is_get = request.method() == Method::GET;
+        async move {
+            let response = route::answer(&backend, request).await;
+            if is_get && let Some(&key) = response.extensions().get::<swarm::PendingKey>() {
+                tokio::spawn(key.activate_after(flushes.next(), backend));
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())

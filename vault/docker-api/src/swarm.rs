@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 use proto::v1;
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 
 use crate::Backend;
 use crate::answer::{Answer, done, ok};
@@ -121,10 +122,38 @@ pub(crate) async fn leave(backend: &Backend, query: &Query) -> Answer {
     done(StatusCode::OK)
 }
 
+/// Marks a response that holds the pending unlock key of this version.
+#[derive(Clone, Copy)]
+pub(crate) struct PendingKey(u32);
+
+impl PendingKey {
+    /// Activates the key once the whole response has been sent. Docker's client cannot confirm that
+    /// it has shown the key, so this is the best evidence available.
+    pub(crate) async fn activate_after(self, sent: oneshot::Receiver<()>, backend: Backend) {
+        if sent.await.is_err() {
+            return;
+        }
+        let request = v1::ActivateUnlockKeyRequest { version: self.0 };
+        if let Err(refused) = ask(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
+            tracing::warn!(
+                error = refused.message,
+                "cannot activate the unlock key that a Docker client fetched; \
+                 run 'coffer swarm unlock-key'"
+            );
+        }
+    }
+}
+
+/// Returns the pending key if there is one, and otherwise the active key.
 pub(crate) async fn unlock_key(backend: &Backend) -> Answer {
     let request = v1::UnlockKeyRequest::default();
-    let key = ask(calls::swarm(&backend.calls).unlock_key(request)).await?.unlock_key;
-    ok(&json!({ "UnlockKey": key }))
+    let keys = ask(calls::swarm(&backend.calls).unlock_key(request)).await?;
+    let Some(pending) = keys.pending_key else {
+        return ok(&json!({ "UnlockKey": keys.unlock_key }));
+    };
+    let mut response = ok(&json!({ "UnlockKey": pending.key }))?;
+    response.extensions_mut().insert(PendingKey(pending.version));
+    Ok(response)
 }
 
 pub(crate) async fn unlock(backend: &Backend, body: &Value) -> Answer {
@@ -143,8 +172,9 @@ async fn own(backend: &Backend) -> Result<v1::InspectSwarmResponse, Refused> {
     ask(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
 }
 
+/// A pending key counts: clients expect to read back what they have set before they fetch the key.
 async fn is_locking(backend: &Backend) -> bool {
-    status(backend).await.is_some_and(|status| status.autolock)
+    status(backend).await.is_some_and(|status| status.autolock || status.unlock_key_pending)
 }
 
 /// The cluster, without its tokens.

@@ -155,7 +155,10 @@ pub(super) fn of_leave(error: &LeaveError) -> Status {
 
 pub(super) fn of_locking(error: &LockingError) -> Status {
     match error {
-        LockingError::Off => Status::new(Code::FailedPrecondition, error.to_string()),
+        LockingError::Off | LockingError::Superseded => {
+            Status::new(Code::FailedPrecondition, error.to_string())
+        }
+        LockingError::DiskTimeout => Status::new(Code::Unavailable, error.to_string()),
         LockingError::Call(error) => of_manager_call(error),
         LockingError::Value(_) => Status::new(Code::Internal, error.to_string()),
     }

@@ -198,6 +198,8 @@ pub(crate) struct Report {
     pub followers: BTreeMap<String, Follower>,
     /// What is to be seen there alone.
     pub warnings: Vec<Warning>,
+    /// The last lock version that it has applied to its disk.
+    pub lock_version: u32,
 }
 
 /// Another manager, as the leader knows it.
@@ -226,6 +228,7 @@ pub(crate) async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Sta
         last_index: answer.last_index,
         followers: followers.collect::<BTreeMap<_, _>>(),
         warnings: warnings.collect(),
+        lock_version: answer.lock_version,
     })
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vault_core::command::{Action, Resealed, SealedAt, UseEpoch};
-use vault_core::limits::{LOCK_GRACE, RESEAL_BATCH_BYTES};
+use vault_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
 use vault_core::pending_actions::PendingActions;
 use vault_core::seal::{DataKey, Epoch, Kind, OpenError, SealContext, Sealed, open, seal};
 use vault_core::state::State;
@@ -132,7 +132,7 @@ impl Leading {
         let asked = asked.filter(|_| manager.locking().disk_key.is_locked());
         let known = self.locked.filter(|(index, _)| Some(*index) == asked);
         self.locked = known.or_else(|| Some((asked?, Instant::now())));
-        self.locked.is_some_and(|(_, since)| since.elapsed() >= 2 * LOCK_GRACE)
+        self.locked.is_some_and(|(_, since)| since.elapsed() >= KEY_AFTER_LOCK_DELAY)
     }
 }
 

@@ -1,4 +1,4 @@
-//! This manager's disk follows the cluster's autolock.
+//! This manager's disk follows the cluster's active unlock key. A pending key is never used here.
 //!
 //! On: a new disk key, and both it and the old one under the unlock key, in one step. From then on a start
 //! needs the unlock key, and everything after it can be done again after a crash: the small files are written
@@ -16,7 +16,7 @@ use pki::rollover::{ROLLOVERS_MAX, Rollover};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 use vault_core::command::Action;
-use vault_core::limits::{LOCK_GRACE, LOCK_PATIENCE};
+use vault_core::limits::LOCK_PATIENCE;
 use vault_core::manager_list::ListedManager;
 use vault_memory::GuardError;
 use zeroize::Zeroizing;
@@ -70,8 +70,6 @@ pub enum FollowError {
 pub struct Locking {
     pub folder: Arc<dyn Folder>,
     pub disk_key: Arc<DiskKey>,
-    /// The version of the unlock key that was handed over to somebody.
-    handed: watch::Sender<u32>,
     /// The version that the disk is locked under, or was opened for.
     followed: watch::Sender<u32>,
     /// Whether the node's key was renewed since the disk was locked.
@@ -83,25 +81,22 @@ pub struct Locking {
 
 impl Locking {
     pub fn new(folder: Arc<dyn Folder>, disk_key: Arc<DiskKey>) -> Self {
-        let (handed, followed) = (watch::Sender::new(0), watch::Sender::new(0));
         Self {
             folder,
             disk_key,
-            handed,
-            followed,
+            followed: watch::Sender::new(0),
             has_renewed: AtomicBool::new(false),
             renewing: Mutex::new(None),
         }
     }
 
-    /// The unlock key of this version was shown: the disk may be locked at once. Returns whether it
-    /// has followed; it goes on if not.
-    pub async fn follow_now(&self, version: u32) -> bool {
-        self.handed.send_if_modified(|handed| {
-            let is_newer = *handed < version;
-            *handed = version.max(*handed);
-            is_newer
-        });
+    /// Returns the last lock version that was applied to the disk; 0 until the first check.
+    pub fn followed_version(&self) -> u32 {
+        *self.followed.borrow()
+    }
+
+    /// Waits until the disk has reached a lock version. Returns `false` on a timeout.
+    pub async fn wait_for_version(&self, version: u32) -> bool {
         let mut followed = self.followed.subscribe();
         let followed = followed.wait_for(|followed| *followed >= version);
         timeout(LOCK_PATIENCE, followed).await.is_ok_and(|followed| followed.is_ok())
@@ -218,10 +213,6 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let disk_key = &manager.locking().disk_key;
     match manager.lock_of(cluster)? {
         Some(wanted) if !disk_key.is_locked() => {
-            wait_for_hand_over(manager, version).await?;
-            if manager.read().await?.state.lock_version() != version {
-                return Ok(version);
-            }
             let _alone = manager.locking().renewing.lock().await;
             in_background(manager, move |manager| lock(manager, &wanted)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
@@ -250,16 +241,6 @@ async fn in_background(
     let manager = Arc::clone(manager);
     let done = simulation::blocking(move || work(&manager)).await;
     done.map_err(|_| FollowError::Stopped)?
-}
-
-/// Without the unlock key a locked disk is lost: whoever turned autolock on gets it before that.
-async fn wait_for_hand_over(manager: &Manager, version: u32) -> Result<(), FollowError> {
-    let mut handed = manager.locking().handed.subscribe();
-    // Past the time it is locked all the same.
-    match timeout(LOCK_GRACE, handed.wait_for(|handed| *handed >= version)).await {
-        Ok(Err(_)) => Err(FollowError::Stopped),
-        Ok(Ok(_)) | Err(_) => Ok(()),
-    }
 }
 
 fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {

@@ -13,7 +13,7 @@ use pki::public::PublicKey;
 use pki::root::{RootError, RootPlan, issue_root};
 use pki::token::TokenSecret;
 use vault_core::backups::Backups;
-use vault_core::cluster::Cluster;
+use vault_core::cluster::{Cluster, VersionedUnlockKey};
 use vault_core::command::{Action, CreateCluster, Issued};
 use vault_core::feature::Level;
 use vault_core::id::{ClusterId, NodeId};
@@ -182,6 +182,12 @@ impl Root {
             level_version: String::new(),
             unlock_key: unlock_key.map(|key| own(Kind::UnlockKey, key.expose())),
             lock_version: if unlock_key.is_some() { FIRST_LOCK } else { 0 },
+            // The first key is active at once, so that the CA key never reaches the disk in the
+            // clear. It is also pending, so that `status` warns until a client has shown it.
+            pending_unlock_key: unlock_key.map(|key| VersionedUnlockKey {
+                version: FIRST_LOCK,
+                key: own(Kind::PendingUnlockKey, key.expose()),
+            }),
             backups: Backups::default(),
             roots: Roots::default(),
             api_root: None,

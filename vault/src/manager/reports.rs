@@ -100,7 +100,7 @@ pub(crate) fn with_leaders_report(mut standing: Standing, answers: &Answers) -> 
 }
 
 /// Asks all peers concurrently.
-async fn ask_all(manager: &Manager) -> Answers {
+pub(super) async fn ask_all(manager: &Manager) -> Answers {
     let asked = manager.peers().into_iter().map(|peer| async move {
         let heard = timeout(REPORT_PATIENCE, ask(manager, peer.id.as_str())).await;
         (peer.id.to_string(), heard.unwrap_or(Heard::Silence))

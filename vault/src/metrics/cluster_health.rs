@@ -105,6 +105,10 @@ impl ClusterHealth {
             memory_used: state.whole_memory_bytes(),
             memory_budget: manager.memory_budget(),
             is_rotating: state.oldest_epoch() != state.wanted_epoch(),
+            has_autolock: state.cluster().is_some_and(|one| one.unlock_key.is_some()),
+            is_unlock_key_pending: state
+                .cluster()
+                .is_some_and(|one| one.pending_unlock_key.is_some()),
             founded_secs: state.cluster().map_or(u64::MAX, |one| one.meta.created_at.secs()),
             forged: manager.meters().forged.seen().1,
             is_root_known_to_former: state.pending_actions().root_rotation.is_some()

@@ -13,7 +13,7 @@ pub struct Restored {
     pub header: Header,
     pub node_id: vault_core::id::NodeId,
     pub recovery_epoch: u32,
-    /// The new unlock key, if it has autolock.
+    /// The pending unlock key, if the backup had autolock on.
     pub locked: Option<Locked>,
 }
 

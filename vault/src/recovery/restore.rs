@@ -55,7 +55,8 @@ pub enum RestoreError {
     UnlockKey(#[from] LockingError),
 }
 
-/// Brings a cluster back from what was read and checked before. Gives the new unlock key if it has autolock.
+/// Brings a cluster back from what was read and checked before.
+/// Returns a pending unlock key if the backup had autolock on.
 pub async fn restore(
     state_dir: &Path,
     contents: Contents,
@@ -112,11 +113,11 @@ async fn make(
     // Whoever knew them knew the cluster as it was.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;
-    match manager.rotate_unlock_key(RequestContext::default()).await {
-        Ok(()) | Err(LockingError::Off) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let locked = manager.locked_under().await?;
+    // The disk must not use the backup's unlock key, which may be lost or stolen. Autolock stays
+    // off until the new key has been shown. A key that was pending in the backup is discarded.
+    manager.set_autolock(RequestContext::default(), false).await?;
+    let locked =
+        manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;
     home.rename(DRAFT, CLUSTER)?;
     home.flush()?;
     Ok((manager, locked))

@@ -139,6 +139,7 @@ fn cluster() -> Action {
         level_version: String::new(),
         unlock_key: None,
         lock_version: 0,
+pending_unlock_key: None,
         api_root: None,
         audit: vault_core::audit::Heads::default(),
 settings: vault_core::settings::Settings::default(),

@@ -1,8 +1,10 @@
 //! Restoring a cluster that has autolock.
 
+use tests::wire::Wire;
 use tests::{Node, wait_until};
 
 use super::{IDENTITY, file, save, text};
+use crate::lock::run_unread;
 
 /// The unlock key in what a command showed.
 #[track_caller]
@@ -38,4 +40,21 @@ fn a_restored_cluster_has_an_unlock_key_of_its_own() {
     wait_until("the pause after a wrong key is over", || unlock(&new, &after).code == Some(0));
     assert!(new.coffer(&["secret", "ls", "-q"]).said().lines().count() == 1);
     other.end();
+}
+
+#[test]
+fn an_interrupted_restore_leaves_the_disk_unlocked() {
+    let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
+    let _old = old.start();
+    let before = key_in(&old.coffer(&["swarm", "init", "--autolock"]).said());
+    let backup = text(&save(&old, "locked.age"));
+    let key = file(&new, "key.txt", IDENTITY.as_bytes());
+    let daemon = new.start();
+    run_unread(&new, &["backup", "restore", "-i", &key, &backup]);
+    Wire::of(&new).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disk settles");
+    daemon.kill();
+    let _daemon = new.start();
+    new.coffer(&["secret", "ls"]).said();
+    assert!(new.coffer(&["status"]).stdout.contains("a new unlock key is pending"));
+    assert_ne!(key_in(&new.coffer(&["swarm", "unlock-key"]).stdout), before);
 }

@@ -116,17 +116,18 @@ fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
         }
         assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "s\n");
         if let Some(shown) = &key {
+            // This also activates the key if the crash came between printing and activating it.
+            assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim(), shown);
             wait_until("what was begun is brought to its end", || lock_version(&node).is_some());
-            assert_eq!(&node.coffer(&["swarm", "unlock-key", "-q"]).word(), shown);
             let off = node.coffer(&["swarm", "update", "--autolock=false"]);
             assert_eq!(off.said(), "Swarm updated.\n");
             assert_eq!(lock_version(&node), None);
             key = None;
         } else {
-            // Begun without the answer: it goes on by itself, and the key can be asked for.
+            // The key may be pending without having been printed.
             let now = node.coffer(&["swarm", "unlock-key", "-q"]);
             if now.code == Some(0) {
-                key = Some(now.word());
+                key = Some(key_in(&now.stdout));
             }
         }
     }

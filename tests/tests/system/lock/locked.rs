@@ -1,14 +1,11 @@
 //! A locked manager: what it answers, and with what it opens.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::thread;
 
 use tests::node::is_root;
-use tests::wait::PATIENCE;
 use tests::{Node, Operator, skipped, wait_until};
 
-use super::{LOCKED, is_locked, key_in, lock, try_unlock, unlock};
+use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, unlock};
 
 /// Other well-formed keys.
 const OTHER: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
@@ -158,29 +155,14 @@ fn a_rotated_key_opens_and_the_old_one_does_not() {
     daemon.end();
 }
 
-/// What Docker's client would be told.
-fn docker(node: &Node, request: &str, body: &str) -> String {
-    let mut connection = UnixStream::connect(node.socket()).unwrap();
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
-    let length = body.len();
-    let request = format!("{request} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
-    connection.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).unwrap();
-    answer
-}
-
 #[test]
 fn an_update_that_is_refused_changes_nothing() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let key = lock(&node);
     let unlock_key = || node.coffer(&["swarm", "unlock-key", "-q"]).word();
-    let shown = docker(&node, "GET /swarm", "");
-    let (_, index) = shown.split_once(r#""Version":{"Index":"#).expect("it has one");
-    let index: String = index.chars().take_while(char::is_ascii_digit).collect();
     // Once autolock was off by then.
-    let update = format!("POST /swarm/update?version={index}&rotateManagerUnlockKey=true");
+    let update = docker_update(&node, "&rotateManagerUnlockKey=true");
     let off = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;
     let refused = docker(&node, &update, off);
     assert!(
@@ -203,6 +185,9 @@ fn an_update_that_is_refused_changes_nothing() {
     // Some clients send what is to change, and nothing else.
     let rotated = docker(&node, &update, "{}");
     assert!(rotated.contains(" 200 "), "{rotated}");
-    assert_ne!(unlock_key(), key);
+    assert!(!docker(&node, "GET /swarm/unlockkey", "").contains(&key));
+    wait_until("the new key is active", || {
+        node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim() != key
+    });
     daemon.end();
 }

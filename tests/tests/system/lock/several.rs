@@ -63,21 +63,23 @@ fn autolock_and_a_new_key_reach_every_manager() {
     let third = join_at(one, three, &address);
     one.secret("s", b"value");
     let key = lock(two);
-    assert!(lock_version(two).is_some(), "the one that was asked has followed before it answers");
-    wait_until("all managers have followed", || {
-        [one, two, three].iter().all(|node| lock_version(node) == Some(1))
-    });
+    assert_eq!([one, two, three].map(lock_version), [Some(1); 3], "the command waits for all");
     let fourth = join(one, late);
     assert_eq!(lock_version(late), Some(1), "its keys were never on its disk in the clear");
     DiskKey::parse_locked(&disk_key_file(late), &parsed(&key)).map(drop).expect("the same key");
     // One is away while the key is rotated.
     third.kill();
-    let newer = key_in(&one.coffer(&["swarm", "unlock-key", "--rotate"]).said());
-    wait_until("those in reach have followed", || {
-        [one, two, late].iter().all(|node| lock_version(node) == Some(2))
-    });
+    let rotated = one.coffer(&["swarm", "unlock-key", "--rotate"]);
+    let newer = key_in(&rotated.stdout);
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let named = format!("These managers have not confirmed the change: {}. ", host.trim());
+    assert!(rotated.code == Some(0) && rotated.stderr.starts_with(&named), "{rotated:?}");
+    assert_eq!([one, two, late].map(lock_version), [Some(2); 3]);
     let third = Daemon::start(three, cofferd_at(three, &address));
     assert!(is_locked(three));
+    wait_until("unlocking is suggested", || {
+        one.coffer(&["status"]).stdout.contains("may be locked")
+    });
     unlock(three, &key);
     wait_until("who was away follows", || lock_version(three) == Some(2));
     wait_until("it is told so", || third.log().contains("the unlock key was rotated"));

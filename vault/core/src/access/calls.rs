@@ -112,6 +112,7 @@ calls! {
     SwarmStatus = 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster);
     SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
     SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
+    SwarmActivateUnlockKey = 400, "/coffer.v1.Swarm/ActivateUnlockKey", UNLOCK_KEY;
     SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", Who::Socket;
     SwarmAwaitLock = 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node);
     NodesList = 10, "/coffer.v1.Nodes/List", Who::Right(See, Node);
@@ -336,6 +337,7 @@ mod tests {
         let admins = [
             Call::SwarmUpdate,
             Call::SwarmUnlockKey,
+            Call::SwarmActivateUnlockKey,
             Call::RootsRotate,
             Call::RootsAbort,
             Call::RootsSignBy,

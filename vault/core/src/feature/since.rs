@@ -58,6 +58,7 @@ pub fn since(action: &Action) -> Level {
         | Action::RevokeToken(_)
         | Action::SetAutolock(_)
         | Action::RotateUnlockKey(_)
+        | Action::ActivateUnlockKey(_)
         | Action::Backup(_)
         | Action::WantEpochAfter(_)
         | Action::UseEpoch(_)

@@ -31,6 +31,8 @@ fn healthy() -> Facts {
         memory_used: 1,
         memory_budget: 100,
         is_rotating: false,
+        has_autolock: false,
+        is_unlock_key_pending: false,
         founded_secs: u64::MAX,
         forged: None,
         is_root_known_to_former: false,
@@ -305,5 +307,19 @@ fn a_certificate_that_lives_shortly_is_not_late_before_its_renewal() {
         facts.managers[0].certificate_lifetime_secs = lifetime;
         facts.managers[0].certificate_end_secs = facts.now_secs + left;
         assert_eq!(!warnings(&facts).is_empty(), is_warned, "{lifetime} {left}");
+    }
+}
+
+#[test]
+fn with_autolock_unlocking_is_suggested_first() {
+    let mut silent = healthy();
+    silent.managers[1].silent_ms = Some(MANAGER_SILENT_MS);
+    let leaderless = Facts { has_leader: false, ..healthy() };
+    for (facts, who) in [(silent, "b"), (leaderless, "each manager that restarted")] {
+        let usual = warnings(&facts).remove(0).cure;
+        assert!(!usual.contains("unlock"), "{usual}");
+        let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).cure;
+        let first = format!("{who} may be locked: run coffer swarm unlock there");
+        assert_eq!(hint, format!("{first}. Otherwise {usual}"));
     }
 }

@@ -1,52 +1,202 @@
-//! Autolock: whether there is an unlock key, and which.
+//! Autolock: the active unlock key, and the pending one that may replace it.
+//!
+//! A new key is pending until a second entry activates it. An entry can commit after its caller has
+//! given up, so the entry that creates a key must never change a disk: nobody may have seen the key.
 
 use std::sync::Arc;
 
 use super::{Stamp, State};
+use crate::cluster::{Cluster, VersionedUnlockKey};
 use crate::command::{ObjectKind, Outcome, Refusal};
 use crate::event::EventAction;
 use crate::seal::Sealed;
 
 impl State {
-    /// On with this key, unless it is on: the key that is there stays. Off without one.
+    /// Makes `key` the pending key unless autolock is already on. Without a key, turns autolock off
+    /// and discards the pending key.
     pub(super) fn set_autolock(
         &mut self,
         stamp: &mut Stamp,
         key: Option<Sealed>,
     ) -> Result<Outcome, Refusal> {
         self.refuse_old_keys(key.iter())?;
-        let is_on = self.cluster.as_ref().is_some_and(|cluster| cluster.unlock_key.is_some());
-        if is_on == key.is_some() {
-            return Ok(Outcome::Done);
+        let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
+        match key {
+            Some(key) if cluster.unlock_key.is_none() => {
+                set_pending(Arc::make_mut(cluster), stamp, key);
+            }
+            None if cluster.wants_autolock() => {
+                let cluster = Arc::make_mut(cluster);
+                cluster.lock_version = next_version(cluster);
+                (cluster.unlock_key, cluster.pending_unlock_key) = (None, None);
+                mark_updated(cluster, stamp);
+                self.pending_actions.key_after_lock = None;
+            }
+            Some(_) | None => {}
         }
-        self.pending_actions.key_after_lock = key.as_ref().map(|_| stamp.index);
-        self.change_unlock_key(stamp, key)
+        Ok(Outcome::Done)
     }
 
+    /// Makes `key` the pending key, replacing an earlier one.
     pub(super) fn rotate_unlock_key(
         &mut self,
         stamp: &mut Stamp,
         key: Sealed,
     ) -> Result<Outcome, Refusal> {
         self.refuse_old_keys([&key].into_iter())?;
-        if self.cluster.as_ref().is_none_or(|cluster| cluster.unlock_key.is_none()) {
-            return Err(Refusal::OutOfSequence);
-        }
-        self.change_unlock_key(stamp, Some(key))
+        let cluster = self.cluster.as_mut().filter(|cluster| cluster.wants_autolock());
+        set_pending(Arc::make_mut(cluster.ok_or(Refusal::OutOfSequence)?), stamp, key);
+        Ok(Outcome::Done)
     }
 
-    fn change_unlock_key(
+    /// Activates the pending key if it has the given version. Activating the active key is a no-op.
+    ///
+    /// The entry carries the key under the current data key. If the pending value were moved
+    /// instead, a concurrent `Reseal` of the previous active key could overwrite it.
+    pub(super) fn activate_unlock_key(
         &mut self,
         stamp: &mut Stamp,
-        key: Option<Sealed>,
+        VersionedUnlockKey { version, key }: VersionedUnlockKey,
     ) -> Result<Outcome, Refusal> {
-        let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
-        cluster.unlock_key = key;
-        cluster.lock_version = cluster.lock_version.saturating_add(1);
-        cluster.meta.version_index = stamp.index;
-        cluster.meta.updated_at = stamp.at;
-        let id = cluster.id.object();
-        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
+        self.refuse_old_keys([&key].into_iter())?;
+        let cluster = self.cluster.as_mut().ok_or(Refusal::NoCluster)?;
+        if cluster.pending_lock_version() != Some(version) {
+            let is_active = cluster.active_lock_version() == Some(version);
+            return if is_active { Ok(Outcome::Done) } else { Err(Refusal::OutOfSequence) };
+        }
+        let cluster = Arc::make_mut(cluster);
+        if cluster.unlock_key.is_none() {
+            self.pending_actions.key_after_lock = Some(stamp.index);
+        }
+        (cluster.unlock_key, cluster.pending_unlock_key) = (Some(key), None);
+        cluster.lock_version = version;
+        // `meta` stays as it is. Docker's client has already exited when its key is activated, and
+        // its next update would be refused as out of sequence.
+        stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
         Ok(Outcome::Done)
+    }
+}
+
+/// Returns a version that no key has had, including pending keys that were discarded.
+fn next_version(cluster: &Cluster) -> u32 {
+    cluster.pending_lock_version().unwrap_or(cluster.lock_version).saturating_add(1)
+}
+
+fn set_pending(cluster: &mut Cluster, stamp: &mut Stamp, key: Sealed) {
+    cluster.pending_unlock_key = Some(VersionedUnlockKey { version: next_version(cluster), key });
+    mark_updated(cluster, stamp);
+}
+
+fn mark_updated(cluster: &mut Cluster, stamp: &mut Stamp) {
+    cluster.meta.version_index = stamp.index;
+    cluster.meta.updated_at = stamp.at;
+    stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Action, Resealed};
+    use crate::seal::{Epoch, Kind, SealedAt};
+    use crate::state::tests::{at, create_cluster, sealed};
+
+    /// The active and the pending key, each as its version and the first byte of its nonce.
+    type Keys = [Option<(u32, u8)>; 2];
+
+    const DONE: Outcome = Outcome::Done;
+
+    fn key(nonce: u8, epoch: u32) -> Sealed {
+        Sealed { nonce: [nonce; 24], epoch: Epoch(epoch), ..sealed() }
+    }
+
+    fn activate(version: u32, key: Sealed) -> Action {
+        Action::ActivateUnlockKey(VersionedUnlockKey { version, key })
+    }
+
+    fn run(state: &mut State, action: Action) -> Outcome {
+        state.run(state.index().saturating_add(1), at(20, action))
+    }
+
+    fn state_after(actions: impl IntoIterator<Item = Action>) -> State {
+        let mut state = State::default();
+        for action in std::iter::once(create_cluster()).chain(actions) {
+            assert_eq!(run(&mut state, action), DONE);
+        }
+        state
+    }
+
+    fn keys(state: &State) -> Keys {
+        let cluster = state.cluster().unwrap();
+        let nonce = |kind| cluster.sealed(kind).map(|key| key.nonce[0]);
+        [
+            cluster.active_lock_version().zip(nonce(Kind::UnlockKey)),
+            cluster.pending_lock_version().zip(nonce(Kind::PendingUnlockKey)),
+        ]
+    }
+
+    #[test]
+    fn only_the_pending_version_can_be_activated() {
+        let on = |nonce| Action::SetAutolock(Some(key(nonce, 1)));
+        let rotate = |nonce| Action::RotateUnlockKey(key(nonce, 1));
+        let refused = || Outcome::Refused(Refusal::OutOfSequence);
+        let mut state = state_after([]);
+        for (what, action, outcome, expected) in [
+            ("rotate while off", rotate(9), refused(), [None, None]),
+            ("activate while off", activate(0, key(9, 1)), refused(), [None, None]),
+            ("on", on(10), DONE, [None, Some((1, 10))]),
+            ("off while pending", Action::SetAutolock(None), DONE, [None, None]),
+            ("on again", on(30), DONE, [None, Some((3, 30))]),
+            ("activate a discarded key", activate(1, key(10, 1)), refused(), [None, Some((3, 30))]),
+            ("retry", on(40), DONE, [None, Some((4, 40))]),
+            ("activate a replaced key", activate(3, key(30, 1)), refused(), [None, Some((4, 40))]),
+            ("activate", activate(4, key(40, 1)), DONE, [Some((4, 40)), None]),
+            ("on while on", on(9), DONE, [Some((4, 40)), None]),
+            ("rotate", rotate(50), DONE, [Some((4, 40)), Some((5, 50))]),
+            ("activate twice", activate(4, key(9, 1)), DONE, [Some((4, 40)), Some((5, 50))]),
+            ("activate the rotation", activate(5, key(50, 1)), DONE, [Some((5, 50)), None]),
+            ("activate an old key", activate(4, key(40, 1)), refused(), [Some((5, 50)), None]),
+            ("rotate again", rotate(60), DONE, [Some((5, 50)), Some((6, 60))]),
+            ("off", Action::SetAutolock(None), DONE, [None, None]),
+            ("activate after off", activate(6, key(60, 1)), refused(), [None, None]),
+        ] {
+            assert_eq!((run(&mut state, action), keys(&state)), (outcome, expected), "{what}");
+        }
+        assert_eq!(state.lock_version(), 7);
+    }
+
+    #[test]
+    fn the_first_activation_asks_for_a_new_data_key() {
+        let mut state = state_after([Action::SetAutolock(Some(key(1, 1)))]);
+        assert_eq!(state.pending_actions().key_after_lock, None);
+        run(&mut state, activate(1, key(1, 1)));
+        run(&mut state, Action::RotateUnlockKey(key(2, 1)));
+        run(&mut state, activate(2, key(2, 1)));
+        assert_eq!(state.pending_actions().key_after_lock, Some(3));
+        assert_eq!(state.cluster().unwrap().meta.version_index, 4, "activations do not count");
+        run(&mut state, Action::SetAutolock(None));
+        assert_eq!(state.pending_actions().key_after_lock, None);
+    }
+
+    #[test]
+    fn resealing_keeps_the_right_unlock_keys() {
+        let reseal =
+            |kind, sealed| Action::Reseal(vec![Resealed { what: SealedAt::Own(kind), sealed }]);
+        let mut state = state_after([
+            Action::SetAutolock(Some(key(1, 1))),
+            activate(1, key(1, 1)),
+            Action::RotateUnlockKey(key(2, 1)),
+            Action::UseEpoch(Epoch(2).into()),
+        ]);
+        for action in [Action::RotateUnlockKey(key(9, 1)), activate(2, key(2, 1))] {
+            assert_eq!(run(&mut state, action), Outcome::Refused(Refusal::OldKey));
+        }
+        let left = state.sealed_before(Epoch(2));
+        run(&mut state, reseal(Kind::PendingUnlockKey, key(20, 2)));
+        assert_eq!(keys(&state), [Some((1, 1)), Some((2, 20))]);
+        assert_eq!(state.sealed_before(Epoch(2)).saturating_add(1), left);
+        run(&mut state, activate(2, key(21, 2)));
+        // This entry was prepared before the activation.
+        run(&mut state, reseal(Kind::UnlockKey, key(10, 2)));
+        assert_eq!(keys(&state), [Some((2, 21)), None]);
     }
 }

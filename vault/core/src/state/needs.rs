@@ -63,6 +63,7 @@ impl State {
             | Action::RequestRenewal(_)
             | Action::SetAutolock(_)
             | Action::RotateUnlockKey(_)
+| Action::ActivateUnlockKey(_)
             | Action::Configure(_)
             | Action::Root(_)
             | Action::Backup(_)

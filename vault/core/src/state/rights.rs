@@ -204,7 +204,7 @@ impl State {
                     .is_some_and(is_managers)
                     .then_some("revoke join tokens for managers")
             }
-            Action::SetAutolock(_) | Action::RotateUnlockKey(_) => {
+            Action::SetAutolock(_) | Action::RotateUnlockKey(_) | Action::ActivateUnlockKey(_) => {
                 Some("change autolock and the unlock key")
             }
             Action::Configure(_) => Some("change the settings of the swarm"),

@@ -35,7 +35,7 @@ pub(crate) fn entropy(n: u8) -> [u8; ENTROPY_BYTES] {
     [n; ENTROPY_BYTES]
 }
 
-fn sealed() -> Sealed {
+pub(crate) fn sealed() -> Sealed {
     Sealed { epoch: Epoch(1), nonce: [0; 24], text: Arc::from([0_u8; 20].as_slice()) }
 }
 
@@ -80,6 +80,7 @@ pub(crate) fn create_cluster() -> Action {
         level_version: String::new(),
         unlock_key: None,
         lock_version: 0,
+        pending_unlock_key: None,
         backups: crate::backups::Backups::default(),
         roots: crate::root::Roots::default(),
         api_root: None,

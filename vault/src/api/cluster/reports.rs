@@ -23,5 +23,6 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         last_index: standing.last_index,
         followers: followers.collect(),
         warnings: warnings.collect(),
+        lock_version: manager.locking().followed_version(),
     }
 }

@@ -20,7 +20,7 @@ use vault_core::limits::{
 };
 use zeroize::Zeroizing;
 
-use super::swarm::would_change;
+use super::swarm::{pending_key, would_change};
 use crate::api::convert;
 use crate::api::convert::request_context;
 use crate::api::errors;
@@ -114,9 +114,7 @@ impl Backup for Daemon {
             header: Some(to_message(&restored.header)),
             node_id: restored.node_id.to_string(),
             recovery_epoch: restored.recovery_epoch,
-            unlock_key: restored
-                .locked
-                .map_or_else(String::new, |locked| locked.key.to_text().to_string()),
+            pending_key: restored.locked.as_ref().map(pending_key),
         }))
     }
 

@@ -101,7 +101,8 @@ pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
         worker: None,
         backups: Some(backups(&facts.backups)),
         controllers,
-        autolock: state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some()),
+        autolock: facts.has_autolock,
+        unlock_key_pending: facts.is_unlock_key_pending,
         settings: state.cluster().map(|cluster| settings(cluster)),
     }
 }

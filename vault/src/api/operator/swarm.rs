@@ -2,12 +2,13 @@
 
 use proto::v1::swarm_server::Swarm;
 use proto::v1::{
-    AwaitLockRequest, AwaitLockResponse, InitRequest, InitResponse, InspectSwarmRequest,
-    InspectSwarmResponse, JoinRequest, JoinResponse, JoinTokensRequest, JoinTokensResponse,
-    KeyStatus, KeyStatusRequest, KeyStatusResponse, LeaveRequest, LeaveResponse, ManagerAsked,
-    NodeRole, RemainsFound, RotateKeysRequest, RotateKeysResponse, RotateTokenRequest,
-    StatusRequest, StatusResponse, SwarmSettings, UnlockKeyRequest, UnlockKeyResponse,
-    UnlockRequest, UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
+    ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
+    InitRequest, InitResponse, InspectSwarmRequest, InspectSwarmResponse, JoinRequest,
+    JoinResponse, JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest,
+    KeyStatusResponse, LeaveRequest, LeaveResponse, ManagerAsked, NodeRole, PendingUnlockKey,
+    RemainsFound, RotateKeysRequest, RotateKeysResponse, RotateTokenRequest, StatusRequest,
+    StatusResponse, SwarmSettings, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest,
+    UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use tonic::{Request, Response, Status};
 use vault_core::access::{Kind, Need, Verb};
@@ -21,7 +22,7 @@ use super::{nodes, status};
 use crate::api::admission::{Answers, Reader};
 use crate::api::errors::OrStatus as _;
 use crate::api::{convert, errors, read_consistency};
-use crate::manager::{self, Manager};
+use crate::manager::{self, Locked, Manager, UnlockKeys};
 use crate::node::port::Addresses;
 use crate::node::{Asked, CallError, Daemon, Prospect};
 use crate::raft::{Freshness, View};
@@ -76,7 +77,7 @@ impl Swarm for Daemon {
                 advertise_addr: tokens.addr,
                 index: tokens.index,
                 found,
-                unlock_key: String::new(),
+                pending_key: None,
             }));
         }
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
@@ -88,9 +89,7 @@ impl Swarm for Daemon {
             advertise_addr: founded.tokens.addr,
             index: founded.tokens.index,
             found: None,
-            unlock_key: founded
-                .unlock_key
-                .map_or_else(String::new, |key| key.to_text().to_string()),
+            pending_key: founded.unlock_key.as_ref().map(pending_key),
         }))
     }
 
@@ -229,8 +228,10 @@ impl Swarm for Daemon {
         };
         let locked = locked.map_err(|error| errors::of_locking(&error))?;
         let index = manager.consensus().view().state.index();
-        let unlock_key = locked.map_or_else(String::new, |locked| locked.key.to_text().to_string());
-        Ok(Response::new(UpdateSwarmResponse { unlock_key, index }))
+        Ok(Response::new(UpdateSwarmResponse {
+            pending_key: locked.as_ref().map(pending_key),
+            index,
+        }))
     }
 
     async fn unlock_key(
@@ -248,10 +249,23 @@ impl Swarm for Daemon {
             rotated.map_err(|error| errors::of_locking(&error))?;
         }
         let freshness = if rotate { Freshness::Newest } else { read_consistency::of(&request) };
-        let locked = manager.locked_under_as(freshness).await;
-        let locked = locked.map_err(|error| errors::of_locking(&error))?;
-        let unlock_key = locked.map_or_else(String::new, |locked| locked.key.to_text().to_string());
-        Ok(Response::new(UnlockKeyResponse { unlock_key }))
+        let keys = manager.unlock_keys(freshness).await;
+        let UnlockKeys { active, pending } = keys.map_err(|error| errors::of_locking(&error))?;
+        Ok(Response::new(UnlockKeyResponse {
+            unlock_key: active.map_or_else(String::new, |active| active.key.to_text().to_string()),
+            pending_key: pending.as_ref().map(pending_key),
+        }))
+    }
+
+    async fn activate_unlock_key(
+        &self,
+        request: Request<ActivateUnlockKeyRequest>,
+    ) -> Result<Response<ActivateUnlockKeyResponse>, Status> {
+        let manager = self.manager()?;
+        let context = convert::request_context(&request, &[])?;
+        let activated = manager.activate_unlock_key(context, request.get_ref().version).await;
+        activated.map_err(|error| errors::of_locking(&error))?;
+        Ok(Response::new(ActivateUnlockKeyResponse {}))
     }
 
     async fn unlock(
@@ -268,13 +282,11 @@ impl Swarm for Daemon {
         &self,
         _request: Request<AwaitLockRequest>,
     ) -> Result<Response<AwaitLockResponse>, Status> {
-        let (manager, view) = self.view().await?;
-        if !manager.locking().follow_now(view.state.lock_version()).await {
-            return Err(Status::unavailable(
-                "this manager's disk is not locked yet; that goes on by itself, and the log says what it waits for",
-            ));
-        }
-        Ok(Response::new(AwaitLockResponse { old_audit: manager.locking().has_older_keys() }))
+        let manager = self.manager()?;
+        let unconfirmed = Box::pin(manager.wait_for_disks()).await;
+        let unconfirmed = unconfirmed.map_err(|error| errors::of_locking(&error))?;
+        let old_audit = manager.locking().has_older_keys();
+        Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed }))
     }
 
     async fn rotate_keys(
@@ -322,6 +334,11 @@ pub(in crate::api) async fn would_change<T: Default>(
         }
         None => Ok(Response::new(T::default())),
     }
+}
+
+/// Converts a new unlock key to its message.
+pub(super) fn pending_key(pending: &Locked) -> PendingUnlockKey {
+    PendingUnlockKey { key: pending.key.to_text().to_string(), version: pending.version }
 }
 
 fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Status> {

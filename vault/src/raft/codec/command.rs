@@ -26,7 +26,7 @@ use super::common::{
     sealed_from, sealed_to, state_from, status_from, status_to, versions_from, versions_to,
 };
 use super::node::{self, needed_node, node_from, node_to};
-use super::object::{cluster_from, cluster_to};
+use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
     service, token,
@@ -159,6 +159,7 @@ fn action_to(action: &Action) -> Stored {
         Action::Audit(step) => audit::step_to(step),
         Action::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
         Action::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
+        Action::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(unlock_key_to(key)),
         Action::Configure(change) => Stored::Configure(super::settings::change_to(change)),
         Action::Backup(step) => backup::step_to(step),
         Action::Root(step) => Stored::Root(root::step_to(step)),
@@ -294,6 +295,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::RevokeToken(id) => Action::RevokeToken(TokenId::parse(&id)?),
         Stored::SetAutolock(set) => Action::SetAutolock(autolock_from(set)?),
         Stored::RotateUnlockKey(key) => Action::RotateUnlockKey(sealed_from(Some(key))?),
+        Stored::ActivateUnlockKey(key) => Action::ActivateUnlockKey(unlock_key_from(key)?),
         Stored::Configure(change) => Action::Configure(super::settings::change_from(change)?),
         Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
         Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),

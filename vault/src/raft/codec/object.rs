@@ -4,7 +4,7 @@ use pki::issued::Record as IssuedRecord;
 use proto::bound;
 use proto::stored::{self, snapshot_record::Record};
 use vault_core::access::Policy;
-use vault_core::cluster::Cluster;
+use vault_core::cluster::{Cluster, VersionedUnlockKey};
 use vault_core::feature::Level;
 use vault_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
 use vault_core::labels::Labels;
@@ -160,6 +160,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
         level_version: cluster.level_version.clone(),
         unlock_key: cluster.unlock_key.as_ref().map(sealed_to),
         lock_version: cluster.lock_version,
+        pending_unlock_key: cluster.pending_unlock_key.as_ref().map(unlock_key_to),
         backups: backup::backups_to(&cluster.backups),
         roots: root::roots_to(&cluster.roots),
         api_root: cluster.api_root.as_ref().map(access::api_root_to),
@@ -183,12 +184,23 @@ pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecErr
         level_version: cluster.level_version,
         unlock_key: cluster.unlock_key.map(|key| sealed_from(Some(key))).transpose()?,
         lock_version: cluster.lock_version,
+        pending_unlock_key: cluster.pending_unlock_key.map(unlock_key_from).transpose()?,
         backups: cluster.backups.map(backup::backups_from).transpose()?.unwrap_or_default(),
         roots,
         api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
         audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
         settings: cluster.settings.map(settings_from).transpose()?.unwrap_or_default(),
     })
+}
+
+pub(super) fn unlock_key_to(key: &VersionedUnlockKey) -> stored::VersionedUnlockKey {
+    stored::VersionedUnlockKey { version: key.version, key: Some(sealed_to(&key.key)) }
+}
+
+pub(super) fn unlock_key_from(
+    key: stored::VersionedUnlockKey,
+) -> Result<VersionedUnlockKey, CodecError> {
+    Ok(VersionedUnlockKey { version: key.version, key: sealed_from(key.key)? })
 }
 
 fn versioned_to(class: Class, object: &Versioned) -> stored::Value {

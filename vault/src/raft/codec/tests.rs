@@ -16,6 +16,7 @@ use pki::rotation::Generation;
 use vault_core::access::Caller;
 use vault_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
 use vault_core::cluster::Cluster;
+use vault_core::cluster::VersionedUnlockKey;
 use vault_core::command::{
     Action, Actor, Command, CreateCluster, DestroyVersion, HolderName, Issued, NewObject, NewTask,
     NewVersion, NodeUpdate, ObjectKind, Outcome, RaiseLevel, Refusal, Resealed, SealedAt,
@@ -76,6 +77,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             level_version: String::new(),
             unlock_key: None,
             lock_version: 0,
+            pending_unlock_key: None,
             api_root: None,
             audit: vault_core::audit::Heads::default(),
             settings: vault_core::settings::Settings::default(),
@@ -268,6 +270,10 @@ fn node_actions() -> Vec<(&'static str, Action)> {
         ("autolock-on", Action::SetAutolock(Some(sealed(12)))),
         ("autolock-off", Action::SetAutolock(None)),
         ("rotate-unlock-key", Action::RotateUnlockKey(sealed(13))),
+        (
+            "activate-unlock-key",
+            Action::ActivateUnlockKey(VersionedUnlockKey { version: 2, key: sealed(13) }),
+        ),
         ("backups-on", Action::Backup(Step::Set(Some(schedule())))),
         ("backups-off", Action::Backup(Step::Set(None))),
         ("ask-backup", Action::Backup(Step::Ask(node))),
@@ -485,12 +491,14 @@ fn a_certificate_that_was_taken_back_stays_so() {
 #[test]
 fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
     let mut state = state();
-    let (epoch, wanted) = (Epoch(9), sealed(12));
+    let epoch = Epoch(9);
+    let key = Sealed { epoch, ..sealed(12) };
     let raise = RaiseLevel { level: Level::known(), version: String::new() };
     let actions = [
         Action::RaiseLevel(raise),
         Action::UseEpoch(UseEpoch { epoch, ..use_key() }),
-        Action::SetAutolock(Some(Sealed { epoch, ..wanted })),
+        Action::SetAutolock(Some(key.clone())),
+        Action::ActivateUnlockKey(VersionedUnlockKey { version: 1, key }),
         Action::ForceNewCluster(NodeId::from_entropy([2; 17])),
     ];
     for (index, action) in (49..).zip(actions) {
@@ -498,9 +506,9 @@ fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
         state.apply(index, Command { at, request: None, actor: None, action });
     }
     let pending = PendingActions {
-        key_after_loss: Some(52),
-        key_after_lock: Some(51),
-        manager_token: Some(52),
+        key_after_loss: Some(53),
+        key_after_lock: Some(52),
+        manager_token: Some(53),
         root_rotation: Some(1),
     };
     assert_eq!(state.pending_actions(), pending);

@@ -66,6 +66,13 @@ fn asked_for() -> Vec<(Action, bool)> {
         (Action::RequestRenewal(node_id(4)), true),
         (Action::SetAutolock(Some(sealed())), true),
         (Action::RotateUnlockKey(sealed()), true),
+        (
+            Action::ActivateUnlockKey(crate::cluster::VersionedUnlockKey {
+                version: 1,
+                key: sealed(),
+            }),
+            true,
+        ),
         (Action::Configure(SettingsChange::default()), true),
         (Action::Root(root::Step::Abort(1)), true),
         (Action::Root(root::Step::SignBy(Vec::new())), true),

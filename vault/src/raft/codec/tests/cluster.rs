@@ -33,7 +33,12 @@ fn a_cluster_with_scheduled_backups_reads_as_it_was_written() {
 
 #[test]
 fn a_locked_cluster_reads_as_it_was_written() {
-    let cluster =
-        Cluster { unlock_key: Some(sealed(14)), lock_version: 3, ..create_cluster().cluster };
+    let pending_unlock_key = Some(VersionedUnlockKey { version: 4, key: sealed(15) });
+    let cluster = Cluster {
+        unlock_key: Some(sealed(14)),
+        lock_version: 3,
+        pending_unlock_key,
+        ..create_cluster().cluster
+    };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
 }

@@ -1,0 +1,109 @@
+//! A new unlock key changes no disk until a client has received it.
+
+use std::io::Write;
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+
+use rustix::process::Signal;
+use tests::wire::Wire;
+use tests::{Node, cluster, wait_until};
+
+use super::{
+    docker, docker_send, docker_update, is_locked, key_in, lock, lock_version, run_unread, unlock,
+};
+
+const ON: &str = r#"{"EncryptionConfig":{"AutoLockManagers":true}}"#;
+
+fn is_pending(node: &Node) -> bool {
+    node.coffer(&["status"]).stdout.contains("a new unlock key is pending")
+}
+
+/// Returns the version of a disk's key after the managers have applied all committed changes.
+fn settled_version(node: &Node) -> Option<u32> {
+    Wire::of(node).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disks settle");
+    lock_version(node)
+}
+
+#[test]
+fn an_unlock_key_that_was_not_printed_locks_no_disk() {
+    let Some(nodes) = cluster::nodes::<2>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let [one, two] = &nodes;
+    let stderr = run_unread(one, &["swarm", "update", "--autolock=true"]);
+    assert_eq!([one, two].map(settled_version), [None; 2]);
+    assert!(stderr.contains("cannot print the new unlock key"), "{stderr}");
+    assert!(is_pending(one) && is_pending(two));
+    // The pending key outlives the data key that sealed it.
+    assert_eq!(one.coffer(&["swarm", "rotate-keys"]).code, Some(0));
+    cluster::wait_for_newer_key(&[one, two], 1);
+    let shown = two.coffer(&["swarm", "unlock-key"]);
+    assert!(shown.code == Some(0) && shown.stderr.contains("It is now active"), "{shown:?}");
+    assert_eq!([one, two].map(lock_version), [Some(1); 2]);
+    assert!(!is_pending(one) && !is_pending(two));
+    assert_eq!(one.coffer(&["swarm", "unlock-key", "-q"]).word(), key_in(&shown.stdout));
+}
+
+#[test]
+fn a_rotation_that_commits_late_changes_no_disk() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let key = lock(&node);
+    let rotate = docker_update(&node, "&rotateManagerUnlockKey=true");
+    let version = docker_update(&node, "");
+    // The client gives up while the daemon is stalled.
+    daemon.signal(Signal::STOP);
+    drop(docker_send(&node, &rotate, ON));
+    daemon.signal(Signal::CONT);
+    wait_until("the rotation commits", || docker_update(&node, "") != version);
+    assert_eq!(settled_version(&node), Some(1));
+    daemon.kill();
+    let daemon = node.start();
+    unlock(&node, &key);
+    // Scripts get the active key, and activate nothing.
+    let quiet = node.coffer(&["swarm", "unlock-key", "-q"]);
+    assert!(quiet.stdout.trim() == key && quiet.stderr.contains("is pending"), "{quiet:?}");
+    assert_eq!(settled_version(&node), Some(1));
+    let shown = node.coffer(&["swarm", "unlock-key"]).stdout;
+    assert!(shown.contains(&format!("still need the previous key: {key}")), "{shown}");
+    assert_ne!(key_in(&shown), key);
+    daemon.kill();
+    let _daemon = node.start();
+    unlock(&node, &key_in(&shown));
+}
+
+#[test]
+fn a_docker_client_activates_the_key_by_receiving_it() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    assert!(docker(&node, &docker_update(&node, ""), ON).contains(" 200 "));
+    assert!(docker(&node, "GET /swarm", "").contains(r#""AutoLockManagers":true"#));
+    // Neither of these clients receives the key.
+    assert!(docker(&node, "HEAD /swarm/unlockkey", "").contains(" 200 "));
+    let mut deaf = UnixStream::connect(node.socket()).unwrap();
+    deaf.shutdown(Shutdown::Read).unwrap();
+    deaf.write_all(b"GET /swarm/unlockkey HTTP/1.1\r\nHost: docker\r\n\r\n").unwrap();
+    wait_until("the daemon closes the connection", || deaf.write(&[]).is_err());
+    // An activation would be committed before this write.
+    node.secret("s", b"value");
+    assert_eq!(settled_version(&node), None);
+    let response = docker(&node, "GET /swarm/unlockkey", "");
+    let key = response.split('"').find(|part| part.starts_with("SWMKEY-1-")).expect("a key");
+    wait_until("the disk is locked", || lock_version(&node) == Some(1));
+    daemon.kill();
+    let _daemon = node.start();
+    assert!(is_locked(&node));
+    unlock(&node, key);
+}
+
+#[test]
+fn status_warns_until_the_first_key_is_printed() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start();
+    run_unread(&node, &["swarm", "init", "--autolock"]);
+    assert!(is_pending(&node));
+    let key = key_in(&node.coffer(&["swarm", "unlock-key"]).stdout);
+    assert!(!is_pending(&node));
+    daemon.kill();
+    let _daemon = node.start();
+    unlock(&node, &key);
+}

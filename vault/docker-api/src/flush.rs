@@ -1,0 +1,77 @@
+//! A connection that reports when a response has been written to it.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{mpsc, oneshot};
+
+/// A connection that notifies its `Flushes` after each successful flush.
+pub(crate) struct Watched<T> {
+    connection: T,
+    waiters: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
+}
+
+/// A handle for waiting until a `Watched` connection is flushed.
+#[derive(Clone)]
+pub(crate) struct Flushes(mpsc::UnboundedSender<oneshot::Sender<()>>);
+
+/// Wraps a connection. HTTP/1 handles one request at a time, which bounds the queue of waiters.
+pub(crate) fn watch<T>(connection: T) -> (Watched<T>, Flushes) {
+    let (sender, waiters) = mpsc::unbounded_channel();
+    (Watched { connection, waiters }, Flushes(sender))
+}
+
+impl Flushes {
+    /// Returns a receiver that succeeds at the next flush, and fails if the connection ends first.
+    pub(crate) fn next(&self) -> oneshot::Receiver<()> {
+        let (waiter, flushed) = oneshot::channel();
+        self.0.send(waiter).ok();
+        flushed
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_read(context, buffer)
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<T> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.connection).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.connection.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.connection).poll_flush(context))?;
+        while let Ok(waiter) = self.waiters.try_recv() {
+            waiter.send(()).ok();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.connection).poll_shutdown(context)
+    }
+}
