@@ -9,6 +9,7 @@ mod nodes;
 pub mod port;
 mod restore;
 mod roles;
+mod tasks;
 mod working;
 
 use std::net::SocketAddr;
@@ -32,7 +33,7 @@ use zeroize::Zeroizing;
 use crate::agent::log_broker::Broker;
 use crate::agent::volumes::Volumes;
 use crate::agent::worker::{Word, Worker};
-use crate::agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat, Setup};
+use crate::agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat};
 use crate::audit::secret_access;
 use crate::client::audit::Relay;
 use crate::controllers::audit_heads::AuditHeads;
@@ -66,6 +67,7 @@ use crate::supervisor::FILES;
 use crate::supervisor::client::SupervisorClient;
 use join::{JoinError, Joined, Joining};
 use port::{Addresses, NodePort, ServeNodes};
+use tasks::Tasks;
 
 /// How long a join waits for its vote. Swarm's time.
 const JOIN_PATIENCE: Duration = Duration::from_secs(20);
@@ -226,14 +228,6 @@ struct Running {
     port: JoinHandle<()>,
 }
 
-/// The fate of this node's tasks when it gives up a role.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Tasks {
-    Stop,
-    /// They keep running, because the node takes the other role.
-    Keep,
-}
-
 impl Daemon {
     /// Takes up what this node belonged to.
     pub async fn start(config: Config, delivery: Delivery) -> Result<Arc<Self>, ManagerError> {
@@ -332,51 +326,6 @@ impl Daemon {
     /// Where plugins have their sockets.
     pub(crate) fn plugins(&self) -> &Path {
         &self.config.plugins
-    }
-
-    /// How tasks run here, whoever says which.
-    fn setup(&self) -> Setup {
-        let mut hide = vec![];
-        if self.config.is_rootless {
-            // There the task's user is the daemon's: it could read both, and lift its limits.
-            hide.extend(self.config.confiner.mounts());
-            hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
-        }
-        Setup {
-            delivery: Arc::clone(&self.delivery),
-            logs: self.logs.clone(),
-            is_rootless: self.config.is_rootless,
-            hide,
-            confiner: self.config.confiner.clone(),
-            engine: self.config.engine.clone().map(Engine::at),
-            network_pool: self.config.network_pool,
-            run_dir: self.config.run_dir.clone(),
-            supervisor: self.config.inheritance.supervisor.clone(),
-            volumes: self.config.volumes.clone(),
-        }
-    }
-
-    /// Starts the agent, or gives the running one the seat of this node's new role.
-    fn seat_agent(&self, seat: Seat) {
-        match &mut *self.agent.lock() {
-            Some(agent) => agent.set_seat(Some(seat)),
-            none @ None => *none = Some(AgentHandle::start(seat, self.setup(), self.held())),
-        }
-    }
-
-    /// Makes the agent release the manager or worker that it follows.
-    async fn release_agent(&self, tasks: Tasks) {
-        let stopping = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
-        if let Some(agent) = stopping {
-            agent.stop().await;
-        } else if let Some(agent) = &*self.agent.lock() {
-            agent.set_seat(None);
-        }
-    }
-
-    /// For the first agent of this process.
-    fn held(&self) -> Vec<HandedOverTask> {
-        std::mem::take(&mut self.held.lock())
     }
 
     /// From here on this node is a manager, where its record says.

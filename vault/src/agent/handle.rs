@@ -6,9 +6,6 @@ use tokio::task::JoinHandle;
 
 use super::{HandedOverTask, Seat, Setup};
 
-/// The agent's current seat; `None` between two roles.
-pub(super) type Seats = watch::Receiver<Option<Seat>>;
-
 /// A running agent.
 pub(crate) struct AgentHandle {
     seat: watch::Sender<Option<Seat>>,

@@ -11,7 +11,6 @@ use vault_core::id::{NodeId, TaskId};
 use vault_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
 use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 
-use super::handle::Seats;
 use super::work::{self, Work};
 use super::worker::Worker;
 use crate::manager::Manager;
@@ -29,6 +28,9 @@ pub(crate) enum Seat {
     Manager(Arc<Manager>),
     Worker(Arc<Worker>),
 }
+
+/// The agent's current seat; `None` between two roles.
+pub(super) type Seats = watch::Receiver<Option<Seat>>;
 
 impl Seat {
     pub(super) fn node_id(&self) -> NodeId {

@@ -1,0 +1,62 @@
+//! Starts and stops this node's agent, and hands it from one role to the next.
+
+use std::sync::Arc;
+
+use super::Daemon;
+use crate::agent::{AgentHandle, HandedOverTask, Seat, Setup};
+use crate::runner::Engine;
+
+/// The fate of this node's tasks when it gives up a role.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tasks {
+    Stop,
+    /// They keep running, because the node takes the other role.
+    Keep,
+}
+
+impl Daemon {
+    /// How tasks run here, whoever says which.
+    fn setup(&self) -> Setup {
+        let mut hide = vec![];
+        if self.config.is_rootless {
+            // There the task's user is the daemon's: it could read both, and lift its limits.
+            hide.extend(self.config.confiner.mounts());
+            hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
+        }
+        Setup {
+            delivery: Arc::clone(&self.delivery),
+            logs: self.logs.clone(),
+            is_rootless: self.config.is_rootless,
+            hide,
+            confiner: self.config.confiner.clone(),
+            engine: self.config.engine.clone().map(Engine::at),
+            network_pool: self.config.network_pool,
+            run_dir: self.config.run_dir.clone(),
+            supervisor: self.config.inheritance.supervisor.clone(),
+            volumes: self.config.volumes.clone(),
+        }
+    }
+
+    /// Starts the agent, or gives the running one the seat of this node's new role.
+    pub(super) fn seat_agent(&self, seat: Seat) {
+        match &mut *self.agent.lock() {
+            Some(agent) => agent.set_seat(Some(seat)),
+            none @ None => *none = Some(AgentHandle::start(seat, self.setup(), self.held())),
+        }
+    }
+
+    /// Makes the agent release the manager or worker that it follows.
+    pub(super) async fn release_agent(&self, tasks: Tasks) {
+        let stopping = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
+        if let Some(agent) = stopping {
+            agent.stop().await;
+        } else if let Some(agent) = &*self.agent.lock() {
+            agent.set_seat(None);
+        }
+    }
+
+    /// For the first agent of this process.
+    pub(super) fn held(&self) -> Vec<HandedOverTask> {
+        std::mem::take(&mut self.held.lock())
+    }
+}
