@@ -66,7 +66,9 @@ fn an_interrupted_docker_request_finishes() {
     client.write_all(b"DELETE /services/web HTTP/1.1\r\nHost: d\r\n\r\n").unwrap();
     wait_until("reads wait for a majority", || node.coffer(&["status"]).code == Some(2));
     drop(client);
-    status(node);
+    // The daemon polls for disconnected Docker clients.
+    let has_no_majority = || node.coffer(&["status"]).code == Some(2);
+    holds_for("the request waits", Duration::from_secs(3), has_no_majority);
     daemons[1].signal(Signal::CONT);
     wait_until("the service is removed", || {
         let listed = node.coffer(&["service", "ls", "-q"]);

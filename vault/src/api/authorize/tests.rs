@@ -176,3 +176,16 @@ async fn an_abandoned_change_finishes_and_is_audited() {
     }
     daemon.end().await;
 }
+
+/// A task that outlived the daemon would panic on a timer of the main runtime.
+#[tokio::test(flavor = "multi_thread")]
+async fn ending_the_daemon_cancels_its_low_priority_tasks() {
+    let (_folder, daemon) = daemon().await;
+    let held = Arc::clone(&daemon);
+    let connection = daemon.aside.spawn(async move {
+        let _held = held;
+        std::future::pending::<()>().await;
+    });
+    daemon.end().await;
+    assert!(connection.is_finished());
+}
