@@ -55,7 +55,8 @@ impl Run {
 }
 
 fn without_waiting(stderr: &str) -> String {
-    let starts = ["waiting for the managers: ", "waiting for the daemon to answer\n"];
+    let starts =
+        ["waiting for the managers: ", "waiting for the daemon to answer\n", "in progress on "];
     let is_waiting = |line: &str| starts.iter().any(|start| line.starts_with(start));
     stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
 }

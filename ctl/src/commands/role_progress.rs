@@ -31,7 +31,10 @@ async fn print_obstacles(host: &Host, node: &str) -> Infallible {
             && !node.role_obstacle.is_empty()
             && node.role_obstacle != shown
         {
-            out::error_line(format_args!("{}: {}", node.hostname, node.role_obstacle));
+            out::error_line(format_args!(
+                "in progress on {}: {}",
+                node.hostname, node.role_obstacle
+            ));
             shown = node.role_obstacle;
         }
         sleep(CHECK_EVERY).await;

@@ -125,7 +125,7 @@ impl Manager {
 
     async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {
         let reply = timeout(limit, self.probe(&addr)).await.ok().flatten();
-        let has_leader = self.consensus.standing().leader.is_some();
+        let has_leader = self.consensus.standing().has_leader();
         let replies = &mut self.probes.0.lock().replies;
         match &reply {
             Some(reply) => drop(replies.insert(addr, reply.clone())),

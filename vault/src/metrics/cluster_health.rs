@@ -145,12 +145,7 @@ fn has_leader(standing: &Standing, report: Option<&Report>, has_read: Option<boo
         return standing.leader.is_some() && has_read != Some(false);
     };
     match has_read {
-        // A leader that restarted has never been acknowledged.
-        None | Some(false) if standing.is_leader => {
-            let is_acknowledged = standing.millis_since_quorum.is_some();
-            (is_acknowledged || standing.is_only_voter(leader.raft_id))
-                && !standing.has_lost_quorum()
-        }
+        None | Some(false) if standing.is_leader => standing.has_leader(),
         Some(false) => report.is_some_and(|report| report.leader_id == leader.node_id),
         None | Some(true) => true,
     }

@@ -138,13 +138,24 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
             }
             None => {}
         }
-        let Some(led) = replies.iter().find(|reply| reply.has_leader) else { return Ok(replies) };
+        let led = replies.iter().find(|reply| reply.has_leader);
+        let Some(led) = led.filter(|_| !has_leader_lost_majority(manager, &replies)) else {
+            return Ok(replies);
+        };
         if Instant::now() >= deadline {
             let addr = led.addr.clone();
             return Err(ForceError::HasLeader { host: host_at(manager, &addr), addr });
         }
         sleep(PROBE_EVERY).await;
     }
+}
+
+/// A leader without a majority still sends heartbeats, so its own word overrides its followers'.
+fn has_leader_lost_majority(manager: &Manager, replies: &[ProbeReply]) -> bool {
+    let standing = manager.consensus().standing();
+    let Some(leader) = standing.leader else { return false };
+    !standing.has_leader()
+        || replies.iter().any(|reply| reply.peer == Some(leader) && !reply.has_leader)
 }
 
 fn host_at(manager: &Manager, addr: &str) -> String {

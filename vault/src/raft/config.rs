@@ -18,6 +18,8 @@ pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
         enable_leader_restore: Some(false),
         // Without it, one manager that is still reached keeps a leader without a majority alive for it.
         quorum_loss_probe_interval: Some(1_600),
+        // A follower whose disk was replaced by an older copy catches up instead of staying behind.
+        allow_log_reversion: Some(true),
         max_payload_entries: 4_096,
         snapshot_policy: SnapshotPolicy::Never,
         // Nor may Raft purge by itself, a thousand entries behind each snapshot: `housekeeping` keeps by bytes, and

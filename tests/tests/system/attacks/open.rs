@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
-use vault::tls::{Credentials, Tls};
+use vault::tls::{Credentials, PEER_LINK, Tls};
 
 use super::settled;
 
@@ -25,6 +25,18 @@ fn connected(runtime: &Runtime, own: &Credentials, to: &[&Node]) -> Vec<TlsStrea
         let stream = TcpStream::connect(node.address().expect("it has one")).await.unwrap();
         let name = ServerName::try_from(id(node)).unwrap();
         TlsConnector::from(tls.client()).connect(name, stream).await.unwrap()
+    };
+    to.iter().map(|node| runtime.block_on(connect(node))).collect()
+}
+
+/// A connection on the peer link from a manager to each of these.
+fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+    let tls = Tls::new(&impostor::credentials(from)).unwrap();
+    tls.use_peer_key(impostor::peer_keys(from).unwrap().current.expose()).unwrap();
+    let connect = async |node: &Node| {
+        let stream = TcpStream::connect(node.address().unwrap()).await.unwrap();
+        let name = ServerName::try_from(PEER_LINK).unwrap();
+        TlsConnector::from(tls.peer_client().unwrap()).connect(name, stream).await.unwrap()
     };
     to.iter().map(|node| runtime.block_on(connect(node))).collect()
 }
@@ -58,16 +70,15 @@ fn open_connections_of_who_was_demoted_or_removed_are_closed_by_every_manager() 
     settled(&nodes);
     let runtime = Runtime::new().unwrap();
     let left = [&nodes[0], &nodes[1]];
-    let (own, gone) = (impostor::credentials(&nodes[2]), id(&nodes[2]));
-    let mut as_manager = connected(&runtime, &own, &left);
-    let other = impostor::credentials(&nodes[1]);
-    let mut stays = connected(&runtime, &other, &[&nodes[0]]);
+    let gone = id(&nodes[2]);
+    let mut as_manager = linked(&runtime, &nodes[2], &left);
+    let mut stays = linked(&runtime, &nodes[1], &[&nodes[0]]);
     nodes[0].coffer(&["node", "demote", &gone]).said();
     let demoted = Instant::now();
     closed(&runtime, &mut as_manager, demoted);
     assert!(!is_closed(&runtime, &mut stays[0], Duration::from_millis(300)), "another node's");
     // A worker's from here on.
-    let mut as_worker = connected(&runtime, &own, &left);
+    let mut as_worker = connected(&runtime, &impostor::credentials(&nodes[2]), &left);
     for stream in &mut as_worker {
         assert!(!is_closed(&runtime, stream, Duration::from_millis(300)), "it may stay");
     }

@@ -53,7 +53,7 @@ fn no_serial_number_comes_twice_over_leaders_and_a_restore() {
     let left = [&nodes[(old + 1) % 3], &nodes[(old + 2) % 3]];
     let _late = late.start();
     let by = left[leader(&left)];
-    wait_until("one more joins", || join(late, by, &token(by, "manager")).code == Some(0));
+    wait_until("one more joins", || join(late, by, &token(by, "worker")).code == Some(0));
     let _restored = restored.start();
     restored.coffer(&["backup", "restore", "-i", &key, &backup]).said();
     let _later = later.start();

@@ -39,3 +39,19 @@ fn what_one_manager_holds_becomes_a_cluster_and_those_of_before_are_fenced_off()
     assert!(left.coffer(&["audit", "verify"]).said().contains("chain whole"));
     daemons.into_iter().flatten().for_each(Daemon::end);
 }
+
+/// The follower still hears the leader, but that is no reason to refuse.
+#[test]
+fn a_leader_that_lost_its_majority_but_not_its_last_follower_can_be_forced() {
+    let Some(nodes) = nodes::<4>() else { return };
+    let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
+    let leads = leader(&nodes.each_ref());
+    for step in [1, 2] {
+        daemons[(leads + step) % 4].take().unwrap().kill();
+    }
+    wait_until("it has no majority", || {
+        nodes[leads].coffer(&["status"]).stdout.contains("no leader")
+    });
+    nodes[leads].coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).said();
+    nodes[leads].secret("after", b"value");
+}

@@ -104,8 +104,8 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
     let theirs = [own_address(), own_address(), own_address()];
     for (place, node) in nodes.iter().enumerate() {
         let mut command = node.cofferd_moved_to(&theirs[place]);
-        if place == 2 {
-            // Alone they do not find each other, and say what to do.
+        if place == 1 {
+            // Alone it finds nobody, and says what to do.
             let first = daemons[0].as_ref().unwrap();
             wait_until("it says so", || first.log().contains("--manager-addr IP:PORT"));
         }
