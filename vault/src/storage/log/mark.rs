@@ -34,7 +34,7 @@ pub struct MarkFile {
 /// A mark that is there.
 pub(super) struct Mark {
     file: Arc<dyn StoredFile>,
-    name: String,
+    place: MarkFile,
 }
 
 fn slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
@@ -98,7 +98,7 @@ impl MarkFile {
     pub(super) fn renew(&self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<Mark> {
         let slot = slot(key, newest, random);
         replace(self.folder.as_ref(), &self.name, &[slot.as_slice(), &slot].concat())?;
-        Ok(Mark { file: self.folder.open(&self.name)?, name: self.name.clone() })
+        Ok(Mark { file: self.folder.open(&self.name)?, place: self.clone() })
     }
 }
 
@@ -110,8 +110,14 @@ impl Mark {
         self.file.flush()
     }
 
+    /// Rewrites both slots under the newest disk key, so that older keys can be dropped.
+    pub(super) fn reseal(&mut self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<()> {
+        *self = self.place.renew(key, newest, random)?;
+        Ok(())
+    }
+
     /// The file's name, for errors.
     pub(super) fn name(&self) -> &str {
-        &self.name
+        &self.place.name
     }
 }

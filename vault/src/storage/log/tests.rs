@@ -279,3 +279,26 @@ fn a_log_that_is_held_to_so_many_bytes_says_what_must_go() {
     write(&writer, vec![entry(7, 10)]);
     assert_eq!(beyond(whole + 2 * start), None);
 }
+
+#[test]
+fn a_renewed_log_opens_without_the_old_disk_key() {
+    let (folder, key) = (Memory::default(), key());
+    let disk_key = Arc::clone(&key.disk_key);
+    let start = |folder: Memory, key| {
+        let fault = |fault: Fault| panic!("{fault}");
+        let entropy = Box::new(crate::os::entropy::random::<32>);
+        open(Arc::new(folder), key, OPTIONS, entropy, Box::new(fault))
+    };
+    let (_, writer) = start(folder.clone(), key).unwrap();
+    write(&writer, vec![entry(0, 10)]);
+    let fill = |bytes: &mut [u8]| bytes.fill(2);
+    disk_key.take(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
+    writer.renewal().order();
+    for record in [entry(1, 10), Record::Purge(at(0)), entry(2, 10)] {
+        write(&writer, vec![record]);
+    }
+    disk_key.take(disk_key.without_before(1, &mut || [4; 24]).unwrap());
+    let disk_key = Arc::new(DiskKey::parse(&disk_key.to_file(&mut || [5; 24])).unwrap());
+    let key = LogKey { context: b"node".to_vec(), disk_key };
+    assert_eq!(indexes(&start(folder.frozen(), key).unwrap().0), [1, 2]);
+}

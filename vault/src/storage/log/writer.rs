@@ -389,6 +389,9 @@ impl Writer {
             let batch = std::mem::take(&mut self.buffer);
             if is_renewed {
                 self.forget_old_keys()?;
+                let newest = self.segments.back().map_or(0, |(number, _)| *number);
+                let resealed = self.mark.reseal(&self.key, newest, (self.entropy)());
+                resealed.map_err(|source| fault("marking", self.mark.name(), source))?;
             }
             self.next_segment()?;
             self.buffer = batch;
