@@ -81,7 +81,7 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
 
 /// Each bug, with the check that finds it: the table of `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
-const FOUND_BY: [(&str, &str); 21] = [
+const FOUND_BY: [(&str, &str); 24] = [
     ("acknowledged-before-flush", "nothing_acknowledged_is_lost_when_the_power_goes"),
     ("flush-error-forgiven", "nothing_is_acknowledged_after_a_flush_that_failed"),
     ("vote-answered-before-stored", "nobody_is_elected_by_a_vote_that_is_not_on_a_disk"),
@@ -103,6 +103,9 @@ const FOUND_BY: [(&str, &str); 21] = [
     ("use-of-new-grants-alone", "nobody_changes_a_service_that_reads_what_they_may_not_use"),
     ("fold-forgotten", "a_right_is_explained_exactly_when_the_command_succeeds"),
     ("rights-judged-at-the-door-alone", "a_right_that_goes_between_the_door_and_the_log_is_gone"),
+    ("demoted-voter-shut-out", "the_simulation_finds_bugs"),
+    ("peer-key-used-too-early", "the_simulation_finds_bugs"),
+    ("desired-role-taken-for-actual", "the_simulation_finds_bugs"),
 ];
 
 #[cfg(debug_assertions)]

@@ -30,11 +30,14 @@ pub enum Bug {
     UseOfNewGrantsAlone,
     FoldForgotten,
     RightsJudgedAtTheDoorAlone,
+    DemotedVoterShutOut,
+    PeerKeyUsedTooEarly,
+    DesiredRoleTakenForActual,
 }
 
 impl Bug {
     /// Each, with the name that chooses it.
-    pub const ALL: [(Self, &'static str); 21] = [
+    pub const ALL: [(Self, &'static str); 24] = [
         (Self::AcknowledgedBeforeFlush, "acknowledged-before-flush"),
         (Self::FlushErrorForgiven, "flush-error-forgiven"),
         (Self::VoteAnsweredBeforeStored, "vote-answered-before-stored"),
@@ -56,6 +59,9 @@ impl Bug {
         (Self::UseOfNewGrantsAlone, "use-of-new-grants-alone"),
         (Self::FoldForgotten, "fold-forgotten"),
         (Self::RightsJudgedAtTheDoorAlone, "rights-judged-at-the-door-alone"),
+        (Self::DemotedVoterShutOut, "demoted-voter-shut-out"),
+        (Self::PeerKeyUsedTooEarly, "peer-key-used-too-early"),
+        (Self::DesiredRoleTakenForActual, "desired-role-taken-for-actual"),
     ];
 
     /// The bug of this name.

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use crate::id::NodeId;
 use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::node::KeyPin;
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
 use crate::seat::{Demotion, Seat, SeatChange};
 
 /// A manager according to its node record.
@@ -163,6 +165,10 @@ impl Roster {
             return Some(MembershipStep::UpdateMember(record.clone()));
         }
         let next = seat.next_key.filter(|_| !seat.is_next_key_known);
+        #[cfg(debug_assertions)]
+        if let Some(key) = next.filter(|_| planted::on(Bug::PeerKeyUsedTooEarly)) {
+            return Some(change(SeatChange::ConfirmKey(key)));
+        }
         if let Some(key) = next.filter(|_| self.voters().all(|one| self.is_current(one))) {
             return Some(change(SeatChange::ConfirmKey(key)));
         }

@@ -8,6 +8,8 @@ use pki::leaf;
 use tokio::time::{Instant, sleep, timeout};
 use vault_core::id::NodeId;
 use vault_core::node::{NodeStatus, Role};
+#[cfg(debug_assertions)]
+use vault_core::planted::{self, Bug};
 use vault_core::roster::Obstacle;
 
 use super::{CallError, Daemon};
@@ -48,6 +50,10 @@ pub(super) struct RoleChange {
 impl Daemon {
     /// Returns once a node has a vote, or once it is out of Raft and a worker.
     pub(super) async fn await_role(&self, change: RoleChange) -> Result<(), CallError> {
+        #[cfg(debug_assertions)]
+        if planted::on(Bug::DesiredRoleTakenForActual) {
+            return Ok(());
+        }
         let deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
         // The manager is not held across the pause, because it may be the one that is demoted.
         while !self.has_role(&change)? {

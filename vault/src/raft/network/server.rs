@@ -115,6 +115,18 @@ impl Door {
     /// removed or change its key while they are open.
     fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         match self.dialer.peer_with(sender.key) {
+            #[cfg(debug_assertions)]
+            Some((id, _))
+                if planted::on(Bug::DemotedVoterShutOut)
+                    && self
+                        .views
+                        .borrow()
+                        .state
+                        .node(id)
+                        .is_some_and(|node| node.seat.demotion.is_some()) =>
+            {
+                Err(Status::permission_denied("the caller was demoted"))
+            }
             Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
             #[cfg(debug_assertions)]
             _ if planted::on(Bug::RemovedMemberBelieved)
