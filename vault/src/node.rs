@@ -257,15 +257,6 @@ impl Daemon {
         }
     }
 
-    /// The same with a manager that was opened already, on whatever disk.
-    pub async fn start_with(
-        config: Config,
-        delivery: Delivery,
-        manager: Manager,
-    ) -> Result<Arc<Self>, ManagerError> {
-        Self::assemble(config, delivery, false).serving(manager).await
-    }
-
     fn assemble(mut config: Config, delivery: Delivery, is_locked: bool) -> Arc<Self> {
         let held = std::mem::take(&mut config.inheritance.tasks);
         let engine_silent_since = watch_silence(config.engine.clone().map(Engine::at));

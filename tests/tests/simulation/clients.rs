@@ -16,13 +16,11 @@ use crate::history::{Answer, Call, What};
 use crate::stage::{below, lock, once_in, stage};
 
 /// Configs that are written and read.
-pub const KEYS: usize = 5;
-/// Clients of each manager.
-const CLIENTS: usize = 2;
+pub const KEYS: usize = 3;
 /// What a client waits for an answer before it goes on.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Between two calls of a client, in milliseconds at most.
-const PAUSE_MS: u64 = 60;
+const PAUSE_MS: u64 = 200;
 
 fn name(key: usize) -> String {
     format!("register-{key}")
@@ -50,36 +48,46 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts clients that write and read until all is over, or their manager dies.
-pub fn start(manager: &Arc<Manager>, node: usize) {
-    for number in 0..CLIENTS {
-        let number = node * CLIENTS + number;
-        tokio::spawn(Client { manager: Arc::clone(manager), node, number }.work());
+/// Writes and reads whenever this node is a manager, until its process dies.
+pub async fn work(node: usize) {
+    loop {
+        sleep(Duration::from_millis(below(PAUSE_MS))).await;
+        if !stage().has_clients.load(Ordering::Relaxed) {
+            continue;
+        }
+        let Some(client) = Client::of(node) else { continue };
+        // A call that waits for a lost connection must not keep the next one from being made.
+        let call = tokio::spawn(async move {
+            if once_in(3) { client.write(any_key()).await } else { client.read(any_key()).await }
+        });
+        timeout(Duration::from_millis(PAUSE_MS), call).await.ok();
     }
+}
+
+/// Writes once, if this node is a manager.
+pub async fn write_once(node: usize) {
+    if let Some(client) = Client::of(node) {
+        client.write(any_key()).await;
+    }
+}
+
+fn any_key() -> usize {
+    usize::try_from(below(KEYS as u64)).expect("it is small")
 }
 
 /// One client.
 struct Client {
     manager: Arc<Manager>,
     node: usize,
-    number: usize,
 }
 
 impl Client {
-    async fn work(self) {
-        while !stage().is_over.load(Ordering::Relaxed) {
-            let key = usize::try_from(below(KEYS as u64)).expect("it is small");
-            if once_in(3) {
-                self.write(key).await;
-            } else {
-                self.read(key).await;
-            }
-            sleep(Duration::from_millis(below(PAUSE_MS))).await;
-        }
+    fn of(node: usize) -> Option<Self> {
+        Some(Self { manager: stage().manager(node)?, node })
     }
 
     fn call(&self, key: usize, start: u64, what: What) -> Call {
-        Call { client: self.number, manager: self.node, key, start, end: u64::MAX, what }
+        Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what }
     }
 
     /// Writes a value that nobody wrote before.
@@ -99,7 +107,7 @@ impl Client {
         };
         let Some(answer) = answer else { return };
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
-        stage().note(|| format!("client {} wrote {value}: {answer:?}", self.number));
+        stage().note(|| format!("client {} wrote {value}: {answer:?}", self.node));
         let mut calls = lock(&stage().calls);
         calls[at].what = What::Write { value, answer: Some(answer) };
         calls[at].end = stage().moment();
@@ -146,13 +154,13 @@ impl Client {
             Ok(opened) => opened,
             // The key of its epoch is on its way here.
             Err(error) => {
-                return stage().note(|| format!("client {}: {error}", self.number));
+                return stage().note(|| format!("client {}: {error}", self.node));
             }
         };
         let text = std::str::from_utf8(opened.expose()).expect("it is text");
         let value = text.parse().expect("it is a number");
         let answer = Answer { version: version.number, index: view.applied_index() };
-        stage().note(|| format!("client {} read {value}: {answer:?}", self.number));
+        stage().note(|| format!("client {} read {value}: {answer:?}", self.node));
         let what = What::Read { value, answer };
         let call = Call { end: stage().moment(), ..self.call(key, start, what) };
         lock(&stage().calls).push(call);

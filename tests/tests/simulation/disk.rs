@@ -1,16 +1,192 @@
-//! A node's folder, with everything that is done to it in the trace.
+//! A node's disk and state directory. Every change appears in the trace.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 
+use tests::disk::FaultyDisk;
+use tests::disk::chance::Chance;
+use tests::disk::power::Outage;
+use vault::manager::CLUSTER;
+use vault::os::state_dir::HomeError;
 use vault::storage::folder::{Folder, StoredFile};
+use vault::storage::home::Home;
+use zeroize::Zeroizing;
 
-use crate::stage::{digest_of, stage};
+use crate::stage::{digest_of, lock, pick, stage};
 
-/// A folder that tells what is done.
-pub struct Told {
-    pub name: String,
-    pub inner: Arc<dyn Folder>,
+/// The folders of a state directory by name. A folder keeps its number when it is renamed.
+type Folders = BTreeMap<String, u64>;
+
+/// A disk that holds one state directory. Clones share it.
+#[derive(Clone)]
+pub struct Disk {
+    pub files: FaultyDisk,
+    /// The flushed folder names, followed by each later state. Power loss keeps any one of them.
+    folders: Arc<Mutex<Vec<Folders>>>,
+}
+
+impl Default for Disk {
+    fn default() -> Self {
+        Self::new(FaultyDisk::default(), vec![Folders::new()])
+    }
+}
+
+impl Disk {
+    fn new(files: FaultyDisk, folders: Vec<Folders>) -> Self {
+        Self { files, folders: Arc::new(Mutex::new(folders)) }
+    }
+
+    /// Returns the disk after its process died: unflushed data is readable, and may still be lost.
+    pub fn after_kill(&self) -> Self {
+        Self::new(self.outage().killed(), lock(&self.folders).clone())
+    }
+
+    /// Returns the disk after power loss: it keeps any part of the unflushed data, or none.
+    pub fn after_power_loss(&self, keeps_any: bool) -> Self {
+        let (outage, folders) = (self.outage(), lock(&self.folders));
+        let (image, kept) = if keeps_any {
+            (outage.any_image(&mut Chance::new(fate::number() | 1)), pick(&folders))
+        } else {
+            (outage.image(&[]), folders.first().cloned())
+        };
+        Self::new(image.into(), kept.into_iter().collect())
+    }
+
+    /// Returns the number of the cluster's folder. Each join and role change creates a new one.
+    pub fn cluster(&self) -> Option<u64> {
+        self.number(CLUSTER).ok()
+    }
+
+    fn outage(&self) -> Outage {
+        let mut outage = Outage::of(&self.files);
+        while outage.step().is_some() {}
+        outage
+    }
+
+    fn number(&self, name: &str) -> io::Result<u64> {
+        let folders = lock(&self.folders);
+        let found = folders.last().and_then(|now| now.get(name).copied());
+        found.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    fn change(&self, what: String, change: impl FnOnce(&mut Folders)) {
+        stage().note(|| what);
+        let mut folders = lock(&self.folders);
+        let mut next = folders.last().cloned().unwrap_or_default();
+        change(&mut next);
+        folders.push(next);
+    }
+
+    /// Returns the files that lie directly in the state directory.
+    fn top(&self) -> Told {
+        Told { name: String::new(), inner: Arc::new(self.files.clone()) }
+    }
+
+    fn locate(&self, path: &Path) -> io::Result<String> {
+        let path = path.to_string_lossy();
+        let Some((folder, file)) = path.split_once('/') else { return Ok(path.into_owned()) };
+        Ok(format!("{}/{file}", self.number(folder)?))
+    }
+}
+
+/// Returns the state directory of the node that is running.
+pub fn home(_state_dir: &Path) -> Box<dyn Home> {
+    let node = stage().current().expect("only nodes use a state directory");
+    Box::new(lock(&stage().spots[node].disk).clone())
+}
+
+impl Home for Disk {
+    fn root(&self) -> io::Result<Arc<dyn Folder>> {
+        Ok(Arc::new(self.clone()))
+    }
+
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+        self.top().folder(&self.number(name)?.to_string())
+    }
+
+    fn contains(&self, path: &Path) -> bool {
+        self.number(&path.to_string_lossy()).is_ok()
+            || self.locate(path).and_then(|file| self.files.length(&file)).is_ok()
+    }
+
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
+        let read = self.locate(path).and_then(|file| self.files.read(&file));
+        let failed = |source| HomeError::Io { call: "read", path: path.to_owned(), source };
+        read.map(Zeroizing::new).map_err(failed)
+    }
+
+    fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
+        let swapped =
+            [(one.to_owned(), self.number(other)?), (other.to_owned(), self.number(one)?)];
+        self.change(format!("exchange {one} and {other}"), |folders| folders.extend(swapped));
+        Ok(())
+    }
+
+    fn remove_all(&self, name: &str) -> io::Result<()> {
+        self.number(name)?;
+        self.change(format!("remove {name}"), |folders| folders.retain(|other, _| other != name));
+        Ok(())
+    }
+}
+
+impl Folder for Disk {
+    fn names(&self) -> io::Result<Vec<String>> {
+        self.files.names()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.files.read(name)
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
+        self.top().create(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        let Ok(number) = self.number(from) else { return self.top().rename(from, to) };
+        if self.number(to).is_ok() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.change(format!("rename {from} to {to}"), |folders| {
+            folders.remove(from);
+            folders.insert(to.to_owned(), number);
+        });
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.top().remove(name)
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        self.top().flush()?;
+        let mut folders = lock(&self.folders);
+        let older = folders.len() - 1;
+        folders.drain(..older);
+        Ok(())
+    }
+
+    fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+        if self.number(name).is_err() {
+            let new = [(name.to_owned(), stage().moment())];
+            self.change(format!("create {name}"), |folders| folders.extend(new));
+        }
+        // The real one flushes here, too.
+        self.flush()?;
+        self.existing(name)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
+        self.top().open(name)
+    }
+}
+
+/// A folder whose changes appear in the trace.
+struct Told {
+    name: String,
+    inner: Arc<dyn Folder>,
 }
 
 struct ToldFile {

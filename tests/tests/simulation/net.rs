@@ -2,17 +2,20 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use turmoil::net::{TcpListener, TcpStream};
 use vault::os::simulation::{Later, Listener, Simulation, Stream};
 
-use crate::stage::{NODES_MAX, below, once_in, stage};
+use crate::stage::{NODES_MAX, below, now_ms, once_in, stage};
 
 /// Stands in for the machine.
 pub struct Simulated;
@@ -25,13 +28,61 @@ impl Listener for Port {
         Box::pin(async move {
             let (stream, from) = listener.accept().await?;
             stage().note(|| format!("accept {from}"));
-            let stream: Box<dyn Stream> = Box::new(stream);
-            Ok((stream, from))
+            Ok((Resettable::boxed(stream), from))
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0.local_addr()
+    }
+}
+
+/// A connection that fails once its node's connections have been reset.
+struct Resettable {
+    inner: TcpStream,
+    node: usize,
+    resets: u64,
+}
+
+impl Resettable {
+    fn boxed(inner: TcpStream) -> Box<dyn Stream> {
+        let node = stage().current().expect("only nodes have connections");
+        Box::new(Self { inner, node, resets: stage().spots[node].resets.load(Ordering::Relaxed) })
+    }
+
+    fn live(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        if stage().spots[self.node].resets.load(Ordering::Relaxed) != self.resets {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        Ok(Pin::new(&mut self.inner))
+    }
+}
+
+impl AsyncRead for Resettable {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.live()?.poll_read(context, into)
+    }
+}
+
+impl AsyncWrite for Resettable {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.live()?.poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.live()?.poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.live()?.poll_shutdown(context)
     }
 }
 
@@ -44,8 +95,7 @@ impl Simulation for Simulated {
             }
             let dialled = TcpStream::connect(addr).await;
             stage().note(|| format!("dial {addr}: {}", dialled.is_ok()));
-            let stream: Box<dyn Stream> = Box::new(dialled?);
-            Ok(stream)
+            Ok(Resettable::boxed(dialled?))
         })
     }
 
@@ -65,7 +115,9 @@ impl Simulation for Simulated {
         let Some(node) = stage().current() else { return Duration::ZERO };
         let most = stage().spots[node].flush_ms.load(Ordering::Relaxed);
         // Now and then a disk is busy.
-        Duration::from_millis(if once_in(50) { 10 * most } else { below(most + 1) })
+        let millis = if once_in(50) { 10 * most } else { below(most + 1) };
+        stage().spots[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
+        Duration::from_millis(millis)
     }
 
     fn hostname(&self) -> String {
@@ -75,7 +127,11 @@ impl Simulation for Simulated {
     fn end(&self, code: i32) {
         stage().note(|| format!("ends with {code}"));
         if let Some(node) = stage().current() {
-            stage().spots[node].has_ended.store(true, Ordering::Relaxed);
+            let spot = &stage().spots[node];
+            spot.has_ended.store(true, Ordering::Relaxed);
+            if !spot.is_disk_bad.load(Ordering::Relaxed) {
+                stage().wrong(format!("node {node} exits with {code} on a sound disk"));
+            }
         }
     }
 }
@@ -85,21 +141,24 @@ pub struct Watcher {
     pub is_told: bool,
 }
 
-/// What a span or an event says.
+/// The node that a span names.
+struct NodeName(usize);
+
+impl Visit for NodeName {
+    fn record_str(&mut self, _field: &Field, value: &str) {
+        self.0 = usize::from(value.as_bytes()[1] - b'0');
+    }
+
+    fn record_debug(&mut self, _field: &Field, _value: &dyn std::fmt::Debug) {}
+}
+
+/// The text of an event.
 #[derive(Default)]
 struct Said {
-    name: Option<usize>,
     text: String,
 }
 
 impl Visit for Said {
-    fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "name" {
-            self.name = value.strip_prefix('m').and_then(|number| number.parse().ok());
-        }
-        self.record_debug(field, &value);
-    }
-
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         self.text += &format!(" {}={value:?}", field.name());
     }
@@ -116,9 +175,9 @@ impl Subscriber for Watcher {
     }
 
     fn new_span(&self, span: &Attributes<'_>) -> Id {
-        let mut said = Said::default();
-        span.record(&mut said);
-        Id::from_u64(said.name.map_or(NODES_MAX, |node| node) as u64 + 1)
+        let mut name = NodeName(NODES_MAX);
+        span.record(&mut name);
+        Id::from_u64(name.0 as u64 + 1)
     }
 
     fn record(&self, _span: &Id, _values: &Record<'_>) {}
@@ -129,7 +188,8 @@ impl Subscriber for Watcher {
         let mut said = Said::default();
         event.record(&mut said);
         stage().tell(&format!(
-            "          {} {}{}",
+            "{:>9} {} {}{}",
+            fate::now() / 1_000,
             stage().current().unwrap_or(NODES_MAX),
             event.metadata().level(),
             said.text

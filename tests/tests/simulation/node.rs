@@ -1,54 +1,27 @@
-//! The software of one node: founds, joins or goes on from its disk, serves, and has clients.
+//! The software of one machine: it starts the daemon on the disk, unlocks it, and runs a client.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 use vault::agent::Delivery;
-use vault::manager::{Files, Founding, Limits, Manager, init_cluster_in};
-use vault::node::join::{Joined, Joining, join_in};
-use vault::node::{Config, Daemon, Inheritance};
+use vault::manager::{Limits, remove_draft};
+use vault::node::{Config, Daemon, Inheritance, UnlockError};
 use vault::os::disk_space::Space;
-use vault::storage::folder::Folder;
 use vault::storage::log;
-use vault_core::command::ManagerPlace;
-use vault_core::feature::Level;
-use vault_core::node::Availability;
 
 use crate::clients;
-use crate::disk::Told;
 use crate::stage::{below, lock, stage};
-use crate::trouble;
 
-/// Where managers listen.
-const PORT: u16 = 2377;
-/// Between two tries to join.
-const AGAIN: Duration = Duration::from_millis(200);
+/// How long the operator takes at most to unlock a manager, in milliseconds.
+pub const UNLOCK_MS: u64 = 200;
 
 /// The name of a node in the simulated network.
 pub fn host(node: usize) -> String {
     format!("m{node}")
-}
-
-/// Where others reach a node.
-fn addr(node: usize) -> String {
-    format!("{}:{PORT}", turmoil::lookup(host(node)))
-}
-
-fn limits() -> io::Result<Limits> {
-    // Small, so that segments are changed and snapshots taken all the time.
-    let log = log::Options { segment_bytes: 96 << 10, batch_bytes: 32 << 10, keep_bytes: 16 << 10 };
-    let space = Space::watch(PathBuf::from("/"))?;
-    Ok(Limits {
-        memory_budget: 64 << 20,
-        space,
-        log,
-        meters: Arc::default(),
-        audit: vault::audit::Settings::default(),
-    })
 }
 
 /// Lives until the node is crashed.
@@ -57,8 +30,8 @@ pub async fn live(node: usize) -> turmoil::Result {
     if spot.is_away.load(Ordering::Relaxed) {
         return std::future::pending().await;
     }
-    match open(node).await {
-        Ok(manager) => serve(node, manager).await,
+    match start(node).await {
+        Ok(()) => clients::work(node).await,
         Err(error) if spot.is_disk_bad.load(Ordering::Relaxed) => {
             stage().note(|| format!("does not start: {error}"));
             spot.has_ended.store(true, Ordering::Relaxed);
@@ -68,7 +41,8 @@ pub async fn live(node: usize) -> turmoil::Result {
     std::future::pending().await
 }
 
-fn chain(error: &dyn std::error::Error) -> String {
+/// Returns an error's text with all its causes.
+pub fn chain(error: impl std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(next) = cause {
@@ -78,68 +52,52 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-fn folder(node: usize) -> Arc<dyn Folder> {
-    let disk = lock(&stage().spots[node].disk).clone();
-    Arc::new(Told { name: String::new(), inner: Arc::new(disk) })
-}
-
-async fn open(node: usize) -> Result<Manager, String> {
-    let spot = &stage().spots[node];
-    let limits = || limits().map_err(|error| chain(&error));
-    if !spot.is_new.load(Ordering::Relaxed) {
-        let files = Files::read_in(folder(node), None).map_err(|error| chain(&error))?;
-        return Manager::start(files, limits()?).await.map_err(|error| chain(&error));
+async fn start(node: usize) -> Result<(), String> {
+    let config = config(node);
+    remove_draft(&config.state_dir).map_err(chain)?;
+    let daemon = Daemon::start(config, Delivery::in_memory()).await.map_err(chain)?;
+    *lock(&stage().spots[node].process) = Some((Arc::clone(&daemon), Handle::current()));
+    stage().note(|| "started".to_owned());
+    if daemon.is_locked() {
+        sleep(Duration::from_millis(below(UNLOCK_MS))).await;
+        unlock(&daemon).await?;
     }
-    let manager = if node == 0 && lock(&stage().token).is_none() {
-        let founding = Founding { hostname: host(node), addr: addr(node), ..Founding::default() };
-        let found = init_cluster_in(folder(node), founding, limits()?).await;
-        found.map_err(|error| chain(&error))?
-    } else {
-        join(node, limits).await?
-    };
-    spot.is_new.store(false, Ordering::Relaxed);
-    Ok(manager)
+    Ok(())
 }
 
-/// Tries until it is in. Each try has an empty disk: it comes as somebody new.
-async fn join(node: usize, limits: impl Fn() -> Result<Limits, String>) -> Result<Manager, String> {
-    loop {
-        sleep(AGAIN).await;
-        let Some(token) = lock(&stage().token).clone() else { continue };
-        let by = usize::try_from(below(stage().count() as u64 - 1)).expect("it is small");
-        let other = (stage().after(node) + by) % stage().count();
-        *lock(&stage().spots[node].disk) = tests::disk::FaultyDisk::default();
-        let place = ManagerPlace {
-            addr: addr(node),
-            hostname: host(node),
-            engine_version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: Level::known(),
-            machine: None,
-        };
-        let joining = Joining {
-            remote: addr(other),
-            token: token.into(),
-            availability: Availability::Active,
-            place,
-        };
-        match join_in(folder(node), joining, limits()?).await {
-            Ok(Joined::Manager(manager)) => return Ok(*manager),
-            Ok(Joined::Worker(_)) => stage().note(|| "joins as a worker".to_owned()),
-            Err(error) => stage().note(|| format!("does not join: {}", chain(&error))),
+/// Tries the keys that the operator was shown, newest first.
+async fn unlock(daemon: &Daemon) -> Result<(), String> {
+    let keys = lock(&stage().unlock_keys).clone();
+    for key in keys.into_iter().rev() {
+        match daemon.unlock(key.into(), None).await {
+            Err(UnlockError::WrongKey) => {}
+            // The operator had it leave in the meantime.
+            Err(UnlockError::NotInACluster) => return Ok(()),
+            unlocked => return unlocked.map_err(chain),
         }
     }
+    Err("it is locked under a key that the operator never saw".to_owned())
 }
 
-async fn serve(node: usize, manager: Manager) {
-    let limits = limits().expect("the disk is there");
-    let config = Config {
+fn config(node: usize) -> Config {
+    // Small, so that segments are changed and snapshots taken all the time.
+    let log = log::Options { segment_bytes: 96 << 10, batch_bytes: 32 << 10, keep_bytes: 16 << 10 };
+    let limits = Limits {
+        memory_budget: 64 << 20,
+        space: Space::watch(PathBuf::from("/")).expect("the root directory exists"),
+        log,
+        meters: Arc::default(),
+        audit: vault::audit::Settings::default(),
+    };
+    let addr = stage().addr(node);
+    Config {
         confiner: vault::runner::Confiner::default(),
         network_pool: vault::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: PathBuf::from("/nowhere"),
         run_dir: PathBuf::from("/nowhere"),
-        listen: ([0, 0, 0, 0], PORT).into(),
-        advertise: None,
-        managers: vec![],
+        listen: ([0, 0, 0, 0], addr.port()).into(),
+        advertise: Some(addr),
+        managers: hints(node),
         limits,
         is_rootless: false,
         engine: None,
@@ -148,27 +106,12 @@ async fn serve(node: usize, manager: Manager) {
         inheritance: Inheritance::default(),
         volumes: None,
         serve_nodes: vault::start::serve_nodes,
-    };
-    let daemon = match Daemon::start_with(config, Delivery::in_memory(), manager).await {
-        Ok(daemon) => daemon,
-        Err(error) => {
-            return stage().wrong(format!("node {node} does not serve: {}", chain(&error)));
-        }
-    };
-    let manager = daemon.manager().expect("it has one");
-    *lock(&stage().spots[node].daemon) = Some(Arc::clone(&daemon));
-    stage().note(|| "serves".to_owned());
-    let is_first = lock(&stage().token).is_none();
-    if is_first && let Err(error) = clients::create(&manager).await {
-        return stage().wrong(error);
     }
-    clients::start(&manager, node);
-    // The token changes whenever a manager goes.
-    loop {
-        trouble::operate(&daemon, node).await;
-        if let Ok(tokens) = daemon.join_tokens().await {
-            *lock(&stage().token) = Some(tokens.manager.to_string());
-        }
-        sleep(5 * AGAIN).await;
-    }
+}
+
+/// Returns `--manager-addr`. Only machines that have both moved may be unable to find each other.
+fn hints(node: usize) -> Vec<std::net::SocketAddr> {
+    let has_moved = |node: usize| stage().spots[node].moves.load(Ordering::Relaxed) > 0;
+    let others = stage().nodes().filter(|other| *other != node && has_moved(*other));
+    others.filter(|_| has_moved(node)).map(|other| stage().addr(other)).collect()
 }

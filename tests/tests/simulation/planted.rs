@@ -15,17 +15,24 @@ type Found = (&'static str, u64, &'static [&'static str]);
 const ALWAYS: [Found; 2] = [
     // Raft's own library may be the first to see that entries are gone, and ends that manager. Such a seed takes ten times as
     // long: it waits in vain for everybody to go on.
-    ("acknowledged-before-flush", 5, &["old version of key ", "stale: ", "log reversion"]),
+    (
+        "acknowledged-before-flush",
+        1,
+        &["old version of key ", "stale: ", "log reversion", "exits with 70"],
+    ),
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
 /// Looked for with `COFFER_PLANTED_SEEDS`.
-const AT_LEISURE: [Found; 5] = [
+const AT_LEISURE: [Found; 8] = [
+    ("demoted-voter-shut-out", 1, &["take no write", "unsettled: ", "leaves a calm cluster"]),
+    ("peer-key-used-too-early", 1, &["take no write", "unsettled: "]),
+    ("desired-role-taken-for-actual", 1, &["has its disks any more", "take no write"]),
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
     ("snapshot-without-newest", 1, &["is gone"]),
-    ("retry-applied-twice", 2, &["versions that nobody wrote", "doubled: "]),
+    ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: "]),
     // A leader of a term that is over: Raft's own library finds it and ends, and that manager does not go on.
-    ("vote-forgotten-at-restart", 3, &["not within "]),
-    ("epoch-lost-at-restart", 4, &["this node's keyring does not have"]),
+    ("vote-forgotten-at-restart", 1, &["exits with 70", "panicked"]),
+    ("epoch-lost-at-restart", 1, &["this node's keyring does not have"]),
 ];
 
 #[test]

@@ -1,4 +1,5 @@
-//! One run: a cluster is made, is in trouble for a while, and must be whole again afterwards.
+//! One run: a cluster is formed, goes through commands and faults, and must then keep the contract
+//! and settle.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,22 +9,20 @@ use turmoil::{Builder, Sim};
 use crate::clients::KEYS;
 use crate::history::{self, Call};
 use crate::net::{Simulated, Watcher};
-use crate::stage::{NODES_MAX, lock, stage};
+use crate::operator::{self, Operator};
+use crate::stage::{MANAGERS_MAX, NODES_MAX, lock, stage};
 use crate::wgl::{self, Verdict};
-use crate::{node, order, trouble};
+use crate::{contract, disk, node, order, settle, task, trouble, voters};
 
-/// What the world does in one step.
-const TICK: Duration = Duration::from_millis(1);
-/// How long a cluster takes to be made.
-const MADE_WITHIN: Duration = Duration::from_secs(30);
-/// How long everybody may take to go on once nothing is in the way any more. A connection of which a
-/// partition swallowed something is found dead within ten seconds, and another manager may wait for it.
+/// The simulated time of one step.
+const TICK: Duration = Duration::from_millis(4);
+/// How long forming a cluster may take.
+const FORMED_WITHIN: Duration = Duration::from_secs(30);
+/// How long a settled cluster may take to serve every client. A connection that lost data in a
+/// partition is found dead within ten seconds, and another manager may wait for it.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
-/// How long trouble lasts, unless `COFFER_SIM_SECONDS` says otherwise.
+/// How long commands and faults last, unless `COFFER_SIM_SECONDS` says otherwise.
 const TROUBLE_SECS: u64 = 8;
-
-/// Every so many seeds there are five managers instead of three.
-const FIVE_EVERY: u64 = 4;
 
 /// What a run gave.
 pub struct Ended {
@@ -31,12 +30,15 @@ pub struct Ended {
     pub lines: u64,
     pub simulated: Duration,
     pub calls: usize,
+    /// The commands that succeeded, and how often.
+    pub commands: String,
     pub wrong: Vec<String>,
 }
 
 /// The world, and how far it has come.
 pub struct World<'a> {
     pub sim: Sim<'a>,
+    pub operator: Operator,
 }
 
 impl World<'_> {
@@ -51,16 +53,20 @@ impl World<'_> {
             .enable_random_order()
             .build();
         for node in stage().nodes() {
+            stage().spots[node].flush_ms.store(trouble::FLUSH_MS, Ordering::Relaxed);
             sim.host(node::host(node), move || node::live(node));
+            assert_eq!(sim.lookup(node::host(node)), stage().addr(node).ip());
         }
-        Self { sim }
+        Self { sim, operator: Operator::default() }
     }
 
     /// Time goes on by one step.
     fn step(&mut self) {
         fate::set_now(u64::try_from(self.sim.elapsed().as_nanos()).expect("no run takes so long"));
         self.sim.step().expect("no node's software fails");
-        trouble::bury(self);
+        voters::observe();
+        self.operator.step();
+        trouble::tend(self);
     }
 
     /// Goes on for so long.
@@ -80,24 +86,22 @@ impl World<'_> {
         is_so()
     }
 
+    /// Runs the world until a task of the operator ends. Returns nothing if that takes too long.
+    pub fn finish<T>(&mut self, within: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let (mut work, mut output) = (std::pin::pin!(work), None);
+        self.until(within, || {
+            output = task::poll(work.as_mut());
+            output.is_some()
+        });
+        output
+    }
+
     /// What must come true without faults.
-    fn must(&mut self, what: &str, within: Duration, is_so: impl FnMut() -> bool) {
+    pub fn must(&mut self, what: &str, within: Duration, is_so: impl FnMut() -> bool) {
         if !self.until(within, is_so) {
             stage().wrong(format!("not within {within:?}: {what}"));
         }
     }
-}
-
-/// Every manager has a vote and knows it.
-fn is_whole() -> bool {
-    let count = stage().count();
-    stage().nodes().all(|node| {
-        stage().manager(node).is_some_and(|manager| {
-            let standing = manager.consensus().standing();
-            let voters = standing.members.iter().filter(|member| member.is_voter);
-            voters.count() == count && standing.members.len() == count && !standing.is_changing
-        })
-    })
 }
 
 /// Since a moment, every manager answered a read and every register was written.
@@ -105,16 +109,17 @@ fn all_went_on(since: u64) -> bool {
     let calls = lock(&stage().calls);
     let done = |call: &&Call| call.start > since && call.answer().is_some();
     let reads =
-        |node| calls.iter().filter(done).any(|call| !call.is_write() && call.manager == node);
-    let writes = |key| calls.iter().filter(done).any(|call| call.is_write() && call.key == key);
-    stage().nodes().all(reads) && (0..KEYS).all(writes)
+        |node| calls.iter().rev().filter(done).any(|call| !call.is_write() && call.manager == node);
+    let writes =
+        |key| calls.iter().rev().filter(done).any(|call| call.is_write() && call.key == key);
+    stage().managers().into_iter().all(reads) && (0..KEYS).all(writes)
 }
 
 /// Whether all managers have applied the same entries.
 fn all_applied_the_same() -> bool {
-    let applied =
-        |node| stage().manager(node).map(|manager| manager.consensus().view().applied_index());
-    stage().nodes().all(|node| applied(node) == applied(0) && applied(0).is_some())
+    let managers = stage().nodes().filter_map(|node| stage().manager(node));
+    let applied: Vec<u64> = managers.map(|one| one.consensus().view().applied_index()).collect();
+    applied.iter().all(|index| *index == applied[0])
 }
 
 /// Then their states are the same, to the last field.
@@ -126,7 +131,7 @@ fn invariant_states_are_equal() {
     for (node, state) in states.iter().enumerate().skip(1) {
         let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
         if let Some((one, other)) = differing {
-            stage().wrong(format!("node {node} holds {one:?}, and node 0 {other:?}"));
+            stage().wrong(format!("manager {node} holds {one:?}, and the first {other:?}"));
         }
     }
 }
@@ -156,28 +161,62 @@ fn plant() {
     plant(Bug::parse(&name).expect("COFFER_PLANTED names a bug"));
 }
 
+/// Makes a panic in any task fail the seed: tokio would only end that task.
+fn report_panics() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        usual(panic);
+        if let Ok(mut wrong) = stage().wrong.try_lock() {
+            wrong.push(panic.to_string());
+        }
+    }));
+}
+
+/// Runs the phases of a seed, and stops after the first one that fails.
+fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
+    let is_sound = || lock(&stage().wrong).is_empty().then_some(());
+    let formed = world.finish(FORMED_WITHIN, operator::form(managers));
+    if formed != Some(Ok(())) {
+        stage().wrong(format!("no cluster is formed: {formed:?}"));
+    }
+    is_sound()?;
+    let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
+    let seconds = seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("it is a number"));
+    stage().has_clients.store(true, Ordering::Relaxed);
+    world.operator.is_active = true;
+    trouble::make(world, Duration::from_secs(seconds));
+    world.operator.is_active = false;
+    is_sound()?;
+    contract::check(world);
+    is_sound()?;
+    // Settling may take long, and what the clients would add to the history is known.
+    stage().has_clients.store(false, Ordering::Relaxed);
+    settle::check(world);
+    is_sound()?;
+    let since = stage().moment();
+    stage().has_clients.store(true, Ordering::Relaxed);
+    world.must("everybody goes on", WHOLE_WITHIN, || all_went_on(since));
+    stage().has_clients.store(false, Ordering::Relaxed);
+    world.must("all apply the same entries", WHOLE_WITHIN, all_applied_the_same);
+    invariant_states_are_equal();
+    is_sound()
+}
+
 /// Runs a seed on this thread, which must be new.
 pub fn run(seed: u64) -> Ended {
     fate::decide(seed);
     #[cfg(debug_assertions)]
     plant();
-    stage().set_count(if seed.is_multiple_of(FIVE_EVERY) { NODES_MAX } else { 3 });
+    let managers = usize::try_from(seed % MANAGERS_MAX as u64).expect("it is small") + 1;
+    // One worker, and a spare machine where there is room.
+    stage().set_count(NODES_MAX.min(managers + 2));
     let is_told = std::env::var_os("COFFER_SIM_TELL").is_some();
     tracing::subscriber::set_global_default(Watcher { is_told }).expect("nobody else listens");
     vault::os::simulation::simulate(Box::new(Simulated));
+    vault::storage::home::simulate(disk::home);
+    report_panics();
     let mut world = World::new(seed);
-    world.must("a cluster is made", MADE_WITHIN, is_whole);
-    let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
-    let seconds = seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("it is a number"));
-    if lock(&stage().wrong).is_empty() {
-        trouble::make(&mut world, Duration::from_secs(seconds));
-    }
-    let since = stage().moment();
-    world.must("everybody votes again", WHOLE_WITHIN, is_whole);
-    world.must("everybody goes on", WHOLE_WITHIN, || all_went_on(since));
-    stage().is_over.store(true, Ordering::Relaxed);
-    world.must("all apply the same entries", WHOLE_WITHIN, all_applied_the_same);
-    invariant_states_are_equal();
+    live_through(&mut world, managers);
     let calls = lock(&stage().calls).clone();
     invariant_history_is_one_machines(&calls);
     if !lock(&stage().wrong).is_empty() {
@@ -187,5 +226,6 @@ pub fn run(seed: u64) -> Ended {
     }
     let (digest, lines) = stage().digest();
     let wrong = lock(&stage().wrong).clone();
-    Ended { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), wrong }
+    let commands = format!("{:?}", lock(&stage().succeeded));
+    Ended { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong }
 }

@@ -18,8 +18,10 @@ fn one_seed() {
     let Some(seed) = number("COFFER_SIM_SEED") else { return };
     // A thread of its own: the test's own thread may have drawn already.
     let ended = thread::spawn(move || run::run(seed)).join().expect("the run does not panic");
-    let run::Ended { digest, lines, simulated, calls, wrong } = ended;
-    println!("seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines");
+    let run::Ended { digest, lines, simulated, calls, commands, wrong } = ended;
+    println!(
+        "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"
+    );
     assert!(wrong.is_empty(), "seed {seed}:\n{}", wrong.join("\n"));
 }
 

@@ -3,80 +3,105 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use tests::disk::FaultyDisk;
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 use vault::manager::Manager;
 use vault::node::Daemon;
 use vault_core::id::NodeId;
-use vault_core::node::Role;
 
+use crate::disk::Disk;
 use crate::history::Call;
+use crate::voters::Ledger;
 
-/// How many managers there are at most.
-pub const NODES_MAX: usize = 5;
+/// The most managers that the operator asks for.
+pub const MANAGERS_MAX: usize = 5;
+/// The most machines: the managers and a worker.
+pub const NODES_MAX: usize = MANAGERS_MAX + 1;
+/// The node port, until a node moves.
+pub const FIRST_PORT: u16 = 2377;
 /// Dials in one simulated second by one node to another: 50 for each purpose, of which there are four, and some for
 /// what comes and goes. A manager that is not there is asked again after a moment.
 const DIALS_MAX: u64 = 220;
 /// Nobody runs: the world itself does something.
 const NOBODY: usize = usize::MAX;
 
-/// One node, across its lives.
+/// One machine, across restarts.
+#[derive(Default)]
 pub struct Spot {
-    pub disk: Mutex<FaultyDisk>,
-    /// Whether its disk is empty: it founds or joins.
-    pub is_new: AtomicBool,
-    /// The daemon that lives now, once it serves.
-    pub daemon: Mutex<Option<Arc<Daemon>>>,
+    pub disk: Mutex<Disk>,
+    /// The running daemon and its runtime.
+    pub process: Mutex<Option<(Arc<Daemon>, Handle)>>,
+    /// The node that its disk belongs to.
+    pub id: Mutex<Option<NodeId>>,
+    /// How often it has moved to the next port.
+    pub moves: AtomicU16,
+    /// What the operator wants done to the machine in the next step.
+    pub request: Mutex<Option<Request>>,
     /// Its process ended by itself.
     pub has_ended: AtomicBool,
-    /// Its machine is up, and nobody listens there.
+    /// Its machine is up, but the daemon is not running.
     pub is_away: AtomicBool,
+    /// It stays down until the end of the history, and so becomes outdated.
+    pub stays_down: AtomicBool,
     /// Whether something was done to its disk that may keep it from starting.
     pub is_disk_bad: AtomicBool,
     /// Milliseconds that a flush takes at most.
     pub flush_ms: AtomicU64,
+    /// When its slowest flush ends.
+    pub flushes_until_ms: AtomicU64,
+    /// How often its connections were reset.
+    pub resets: AtomicU64,
     /// Nanoseconds by which its wall clock is off.
     pub off: AtomicI64,
 }
 
-/// What an operator does.
-#[derive(Clone, Copy)]
-pub enum Order {
-    /// Makes a worker of a manager.
-    Demote(NodeId),
-    /// Asks for a new data key.
-    RotateKeys,
+/// Work on a machine that only the world can do.
+#[derive(Clone, Copy, Debug)]
+pub enum Request {
+    /// Restarts the daemon with another address.
+    Move,
+    /// Restarts the daemon on an empty disk.
+    Wipe,
 }
 
 /// How often a node dialled an address.
 type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 
 /// Everything.
+#[derive(Default)]
 pub struct Stage {
     current: AtomicUsize,
     pub spots: [Spot; NODES_MAX],
-    /// How many managers this run has.
+    /// How many machines this run has.
     count: AtomicUsize,
     pub calls: Mutex<Vec<Call>>,
     /// What must not be.
     pub wrong: Mutex<Vec<String>>,
-    /// What a new manager joins with.
-    pub token: Mutex<Option<String>>,
+    pub ledger: Mutex<Ledger>,
+    /// Every unlock key that the operator was shown, oldest first.
+    pub unlock_keys: Mutex<Vec<String>>,
+    /// Every call that the operator has made.
+    pub commands: Mutex<Vec<AbortHandle>>,
+    /// The commands that succeeded, and how often.
+    pub succeeded: Mutex<BTreeMap<&'static str, u64>>,
     /// Counts all that clients see: their clock.
     moments: AtomicU64,
     pub values: AtomicU64,
     /// How many writes were acknowledged.
     pub acknowledged: AtomicU64,
-    /// Whether clients go on.
-    pub is_over: AtomicBool,
+    /// Whether clients are making calls.
+    pub has_clients: AtomicBool,
+    /// Whether a fault has not been healed yet.
+    pub is_troubled: AtomicBool,
+    /// Whether the next fault has to wait for the operator's command.
+    pub needs_calm: AtomicBool,
+    /// Until when a connection may be dead because the network dropped part of it.
+    pub lossy_until_ms: AtomicU64,
     /// The simulated second, and how often who dialled whom in it.
     dials: Mutex<(u64, Dials)>,
-    /// What operators have to do, and at which node.
-    orders: Mutex<Vec<(usize, Order)>>,
-    /// Who is being demoted: the spot, by whom, and which node it was. It may take until long after the trouble.
-    pub going: Mutex<Vec<(usize, usize, NodeId)>>,
     trace: Mutex<Trace>,
     is_told: bool,
 }
@@ -93,29 +118,9 @@ static STAGE: OnceLock<Stage> = OnceLock::new();
 pub fn stage() -> &'static Stage {
     STAGE.get_or_init(|| Stage {
         current: AtomicUsize::new(NOBODY),
-        spots: std::array::from_fn(|_| Spot {
-            disk: Mutex::default(),
-            is_new: AtomicBool::new(true),
-            daemon: Mutex::default(),
-            has_ended: AtomicBool::new(false),
-            is_away: AtomicBool::new(false),
-            is_disk_bad: AtomicBool::new(false),
-            flush_ms: AtomicU64::new(2),
-            off: AtomicI64::new(0),
-        }),
-        count: AtomicUsize::new(3),
-        calls: Mutex::default(),
-        wrong: Mutex::default(),
-        token: Mutex::default(),
-        moments: AtomicU64::new(0),
         values: AtomicU64::new(1),
-        acknowledged: AtomicU64::new(0),
-        is_over: AtomicBool::new(false),
-        dials: Mutex::default(),
-        orders: Mutex::default(),
-        going: Mutex::default(),
-        trace: Mutex::default(),
         is_told: std::env::var_os("COFFER_SIM_TELL").is_some(),
+        ..Stage::default()
     })
 }
 
@@ -132,13 +137,13 @@ impl Stage {
         fate::set_off(off);
     }
 
-    /// This run has so many managers.
+    /// This run has so many machines.
     pub fn set_count(&self, count: usize) {
         assert!(count <= NODES_MAX, "there are no more spots");
         self.count.store(count, Ordering::Relaxed);
     }
 
-    /// How many managers this run has.
+    /// How many machines this run has.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -216,29 +221,30 @@ impl Stage {
         self.moments.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The manager that lives at a spot.
+    /// Returns the daemon that runs on a machine.
+    pub fn daemon(&self, node: usize) -> Option<Arc<Daemon>> {
+        lock(&self.spots[node].process).as_ref().map(|(daemon, _)| Arc::clone(daemon))
+    }
+
+    /// Returns the manager that runs on a machine.
     pub fn manager(&self, node: usize) -> Option<Arc<Manager>> {
-        lock(&self.spots[node].daemon).as_ref()?.manager().ok()
+        self.daemon(node)?.manager().ok()
     }
 
-    /// Has an operator at one node do something.
-    pub fn order(&self, by: usize, order: Order) {
-        lock(&self.orders).push((by, order));
+    /// Returns the machines on which a manager runs.
+    pub fn managers(&self) -> Vec<usize> {
+        self.nodes().filter(|node| self.manager(*node).is_some()).collect()
     }
 
-    /// What the operator at a node has to do next.
-    pub fn next_order(&self, by: usize) -> Option<Order> {
-        let mut orders = lock(&self.orders);
-        let at = orders.iter().position(|(at, _)| *at == by)?;
-        Some(orders.remove(at).1)
+    /// Returns the machine whose disk belongs to a node.
+    pub fn machine_of(&self, id: NodeId) -> Option<usize> {
+        self.nodes().find(|node| *lock(&self.spots[*node].id) == Some(id))
     }
 
-    /// Whether a manager knows that a node was demoted, and that Raft goes without it.
-    pub fn is_demoted(&self, by: usize, gone: NodeId) -> bool {
-        let Some(manager) = self.manager(by) else { return false };
-        let view = manager.consensus().view();
-        let is_worker = view.state.node(gone).is_some_and(|node| node.role == Role::Worker);
-        is_worker && manager.consensus().standing().of_node(gone.as_str()).is_none()
+    /// Returns the address at which a machine is reached now.
+    pub fn addr(&self, node: usize) -> SocketAddr {
+        let port = FIRST_PORT + self.spots[node].moves.load(Ordering::Relaxed);
+        SocketAddr::from(([192, 168, 0, u8::try_from(node + 1).expect("it is small")], port))
     }
 
     /// Who leads, as far as one knows of itself.
@@ -254,6 +260,24 @@ pub fn below(bound: u64) -> u64 {
     fate::number() % bound
 }
 
+/// Returns any one of the items.
+pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
+    let at = fate::number().checked_rem(items.len() as u64)?;
+    Some(items[usize::try_from(at).expect("it is small")].clone())
+}
+
+/// Returns the items in a random order.
+pub fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut items: Vec<T> = items.into_iter().collect();
+    items.sort_by_cached_key(|_| fate::number());
+    items
+}
+
+/// Returns the simulated time in milliseconds.
+pub fn now_ms() -> u64 {
+    fate::now() / 1_000_000
+}
+
 /// True once in so many times.
 pub fn once_in(times: u64) -> bool {
     below(times) == 0
@@ -261,7 +285,9 @@ pub fn once_in(times: u64) -> bool {
 
 /// What bytes come to, for the trace.
 pub fn digest_of(bytes: &[u8]) -> u32 {
+    // Data is sealed, so that any difference shows in its tag, at one end or the other.
+    let edge = bytes.len().min(32);
     let mut hasher = DefaultHasher::new();
-    bytes.hash(&mut hasher);
+    (&bytes[..edge], &bytes[bytes.len() - edge..]).hash(&mut hasher);
     u32::try_from(hasher.finish() >> 32).expect("half of it is left")
 }

@@ -4,44 +4,70 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use tests::disk::{Call, Failure, FaultyDisk};
-use vault::manager::RequestContext;
-use vault::node::{Daemon, NodeChange};
-use vault_core::node::Role;
+use tests::disk::{Call, Failure};
 
+use crate::disk::Disk;
 use crate::node::host;
 use crate::run::World;
-use crate::stage::{Order, below, lock, once_in, stage};
+use crate::stage::{Request, below, lock, now_ms, once_in, stage};
 
 /// How long one fault lasts at most, in milliseconds: some elections.
 const LASTS_MS: u64 = 2_000;
 /// A flush that takes so long counts as a disk that hangs, in milliseconds.
 const HANGS_MS: u64 = 2_500;
-/// How long a demotion is waited for before there is more trouble.
-const DEMOTED_WITHIN: Duration = Duration::from_secs(5);
+/// How long a fault waits for a change of Raft's membership, in order to hit it.
+const CHANGE_WITHIN: Duration = Duration::from_millis(1_500);
+/// How long a fault waits for a command that needs a calm cluster.
+const CALM_WITHIN: Duration = Duration::from_secs(60);
+/// How long keep-alives take to find a connection dead, in milliseconds.
+const KEEP_ALIVE_MS: u64 = 10_000;
 /// How long a write is waited for before the power of all goes.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(500);
-const FLUSH_MS: u64 = 2;
+/// How long a flush takes at most on a sound disk, in milliseconds.
+pub const FLUSH_MS: u64 = 2;
 /// How long a message takes at most, without trouble.
 pub const LATENCY: Duration = Duration::from_millis(5);
-const KINDS: u64 = 18;
+const KINDS: u64 = 21;
 
-/// Makes trouble for so long, then puts everything right again.
+/// Injects faults for so long. The last ones are not healed.
 pub fn make(world: &mut World<'_>, length: Duration) {
     let end = world.sim.elapsed() + length;
-    while world.sim.elapsed() < end {
-        let victim = victim();
-        one(world, below(KINDS), victim);
+    loop {
+        if once_in(2) {
+            await_change(world);
+        }
+        await_calm(world);
+        stage().is_troubled.store(true, Ordering::Relaxed);
+        if world.sim.elapsed() >= end {
+            return;
+        }
+        one(world, below(KINDS), victim());
         world.pass(Duration::from_millis(100 + below(LASTS_MS)));
         // Now and then the next fault comes on top.
         if !once_in(3) {
             heal(world);
-            world.pass(Duration::from_millis(below(1_000)));
+            stage().nodes().filter(|node| !stays_down(*node)).for_each(|node| start(world, node));
+            stage().is_troubled.store(stage().nodes().any(stays_down), Ordering::Relaxed);
+            world.pass(Duration::from_millis(below(1_500)));
         }
     }
-    heal(world);
+}
+
+fn stays_down(node: usize) -> bool {
+    stage().spots[node].stays_down.load(Ordering::Relaxed)
+}
+
+/// Waits until Raft's membership changes, and for a few more messages.
+fn await_change(world: &mut World<'_>) {
+    let changes = || lock(&stage().ledger).changes();
+    let before = changes() + below(3);
+    world.until(CHANGE_WITHIN, || changes() > before);
+    world.pass(Duration::from_millis(below(16)));
+}
+
+fn await_calm(world: &mut World<'_>) {
+    let is_over = || !stage().needs_calm.load(Ordering::Relaxed);
+    world.must("a manager leaves a calm cluster", CALM_WITHIN, is_over);
 }
 
 /// The leader, half of the time.
@@ -54,8 +80,11 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
     stage().note(|| format!("trouble {kind} for {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
     let spot = &stage().spots[victim];
+    if matches!(kind, 6..=8 | 11) {
+        stage().lossy_until_ms.store(u64::MAX, Ordering::Relaxed);
+    }
     match kind {
-        0 | 1 => {
+        0 | 1 if !stays_down(victim) => {
             kill(world, victim);
             // It starts again at once, or its machine refuses who dials.
             spot.is_away.store(once_in(2), Ordering::Relaxed);
@@ -73,8 +102,11 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
         12 | 13 => fail_disk(victim),
         14 if once_in(2) => spot.flush_ms.store(HANGS_MS, Ordering::Relaxed),
         14 => spot.flush_ms.store(10 + below(200), Ordering::Relaxed),
-        15 if once_in(2) => demote(world, victim),
-        16 => stage().order(victim, Order::RotateKeys),
+        15 | 16 => drop(spot.resets.fetch_add(1, Ordering::Relaxed)),
+        18 | 19 if !stage().nodes().any(stays_down) && may_stay_down(victim) => {
+            spot.stays_down.store(true, Ordering::Relaxed);
+            stop(world, victim);
+        }
         4 | 17 => cut_power_of_slow_disks(world),
         _ => {
             let secs = i64::try_from(below(7_200)).expect("it is small") - 3_600;
@@ -83,21 +115,22 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
     }
 }
 
+/// Returns whether commands can go on without this node.
+fn may_stay_down(node: usize) -> bool {
+    let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
+    lock(&stage().ledger).has_majority(&others)
+}
+
 /// The process dies; what it wrote is still there to be read, and may be lost later.
 fn kill(world: &mut World<'_>, node: usize) {
-    let outage = all_of(&lock(&stage().spots[node].disk));
-    end(world, node, outage.killed());
+    let disk = lock(&stage().spots[node].disk).after_kill();
+    end(world, node, disk);
 }
 
 /// The power goes: of what was not flushed, the disk keeps what it likes, or nothing at all.
 fn cut_power(world: &mut World<'_>, node: usize, keeps_any: bool) {
-    let outage = all_of(&lock(&stage().spots[node].disk));
-    let image = if keeps_any {
-        outage.any_image(&mut Chance::new(fate::number() | 1))
-    } else {
-        outage.image(&[])
-    };
-    end(world, node, image.into());
+    let disk = lock(&stage().spots[node].disk).after_power_loss(keeps_any);
+    end(world, node, disk);
 }
 
 /// The power of all goes at once, in the moment after an acknowledgement: what is not safe then is missed. If one
@@ -118,19 +151,15 @@ fn cut_power_of_slow_disks(world: &mut World<'_>) {
     cut_all_power(world);
 }
 
-fn all_of(disk: &FaultyDisk) -> Outage {
-    let mut outage = Outage::of(disk);
-    while outage.step().is_some() {}
-    outage
-}
-
-fn end(world: &mut World<'_>, node: usize, disk: FaultyDisk) {
+fn end(world: &mut World<'_>, node: usize, disk: Disk) {
     let spot = &stage().spots[node];
     // First: what its tasks do to the disk while they are dropped does not happen.
     *lock(&spot.disk) = disk;
     // Nothing happens to one that is down already.
     world.sim.crash(host(node));
-    lock(&spot.daemon).take();
+    lock(&spot.process).take();
+    spot.flushes_until_ms.store(0, Ordering::Relaxed);
+    spot.is_disk_bad.store(false, Ordering::Relaxed);
     spot.has_ended.store(false, Ordering::Relaxed);
     stage().note(|| format!("node {node} is down"));
 }
@@ -142,57 +171,16 @@ fn fail_disk(node: usize) {
     let after = usize::try_from(below(12)).expect("it is small");
     let call =
         [Call::Write, Call::Flush, Call::FlushNames][usize::try_from(below(3)).expect("small")];
-    disk.fail(Failure { call, after, errno: Errno::IO, for_ever: true });
+    disk.files.fail(Failure { call, after, errno: Errno::IO, for_ever: true });
     spot.is_disk_bad.store(true, Ordering::Relaxed);
 }
 
-/// A manager is demoted by another one, and its disk comes back empty: as somebody new.
-fn demote(world: &mut World<'_>, victim: usize) {
-    let Some(gone) = stage().manager(victim).map(|manager| manager.node_id()) else { return };
-    let by = stage().after(victim);
-    lock(&stage().going).push((victim, by, gone));
-    stage().order(by, Order::Demote(gone));
-    world.until(DEMOTED_WITHIN, || !lock(&stage().going).contains(&(victim, by, gone)));
-}
-
-/// Whoever was demoted comes back as somebody new, whenever it came to that.
-fn replace(world: &mut World<'_>) {
-    let all = lock(&stage().going).clone();
-    for (victim, by, gone) in all {
-        if stage().is_demoted(by, gone) {
-            lock(&stage().going).retain(|(_, _, other)| *other != gone);
-            end(world, victim, FaultyDisk::default());
-            stage().spots[victim].is_new.store(true, Ordering::Relaxed);
-            world.sim.bounce(host(victim));
-        }
-    }
-}
-
-/// What the operator's command does, in the process of the manager that is asked.
-pub async fn operate(daemon: &Daemon, node: usize) {
-    match stage().next_order(node) {
-        None => {}
-        Some(Order::Demote(gone)) => {
-            let change = NodeChange { role: Some(Role::Worker), ..NodeChange::default() };
-            let changed =
-                daemon.update_node(RequestContext::default(), gone.as_str(), change).await;
-            let changed = changed.map_err(|error| error.to_string());
-            stage().note(|| format!("demoted {gone}: {changed:?}"));
-        }
-        Some(Order::RotateKeys) => {
-            let manager = daemon.manager().expect("it has one");
-            let asked =
-                manager.rotate_keys(Default::default()).await.map_err(|error| error.to_string());
-            stage().note(|| format!("asked for a new data key: {asked:?}"));
-        }
-    }
-}
-
-/// Everybody runs, and nothing is in the way.
+/// Repairs the network, the disks and the clocks. Nodes that are down stay down.
 pub fn heal(world: &mut World<'_>) {
     stage().note(|| "healed".to_owned());
     world.sim.set_max_message_latency(LATENCY);
     world.sim.set_fail_rate(0.0);
+    stage().lossy_until_ms.fetch_min(now_ms() + KEEP_ALIVE_MS, Ordering::Relaxed);
     for node in stage().nodes() {
         for other in node + 1..stage().count() {
             world.sim.release(host(node), host(other));
@@ -201,26 +189,51 @@ pub fn heal(world: &mut World<'_>) {
         let spot = &stage().spots[node];
         spot.flush_ms.store(FLUSH_MS, Ordering::Relaxed);
         spot.off.store(0, Ordering::Relaxed);
-        if spot.is_disk_bad.swap(false, Ordering::Relaxed) {
+        let hangs = spot.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
+        if hangs || spot.is_disk_bad.load(Ordering::Relaxed) {
             // Another disk with what was on it, or the same one after a pause.
-            end_somehow(world, node);
-        }
-        if spot.is_away.swap(false, Ordering::Relaxed) || !world.sim.is_host_running(host(node)) {
-            world.sim.bounce(host(node));
+            stop(world, node);
         }
     }
 }
 
-/// Takes processes away that ended by themselves, and managers that were demoted.
-pub fn bury(world: &mut World<'_>) {
-    replace(world);
-    for node in stage().nodes() {
-        if stage().spots[node].has_ended.load(Ordering::Relaxed) {
-            end_somehow(world, node);
-        }
+/// Returns whether a node's daemon is running or starting.
+pub fn is_up(world: &mut World<'_>, node: usize) -> bool {
+    !stage().spots[node].is_away.load(Ordering::Relaxed) && world.sim.is_host_running(host(node))
+}
+
+/// Starts a node's daemon, unless it is running.
+pub fn start(world: &mut World<'_>, node: usize) {
+    if !is_up(world, node) {
+        stage().spots[node].is_away.store(false, Ordering::Relaxed);
+        world.sim.bounce(host(node));
     }
 }
 
-fn end_somehow(world: &mut World<'_>, node: usize) {
+/// Stops a node by a kill or by power loss.
+pub fn stop(world: &mut World<'_>, node: usize) {
     if once_in(2) { kill(world, node) } else { cut_power(world, node, once_in(2)) }
+}
+
+/// Removes processes that have exited, and carries out the operator's requests.
+pub fn tend(world: &mut World<'_>) {
+    for node in stage().nodes() {
+        let spot = &stage().spots[node];
+        if spot.has_ended.load(Ordering::Relaxed) {
+            stop(world, node);
+        }
+        let Some(request) = lock(&spot.request).take() else { continue };
+        stage().note(|| format!("operator: {request:?} {node}"));
+        let was_up = is_up(world, node);
+        match request {
+            Request::Move => {
+                kill(world, node);
+                spot.moves.fetch_add(1, Ordering::Relaxed);
+            }
+            Request::Wipe => end(world, node, Disk::default()),
+        }
+        if was_up {
+            start(world, node);
+        }
+    }
 }

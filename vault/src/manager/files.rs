@@ -47,20 +47,6 @@ impl Files {
         Self::read_from(Arc::clone(&folder), read, unlock)
     }
 
-    /// The same from a folder that need not be one of the real disk.
-    pub fn read_in(
-        folder: Arc<dyn Folder>,
-        unlock: Option<&UnlockKey>,
-    ) -> Result<Self, ManagerError> {
-        let inside = Arc::clone(&folder);
-        let io = |file| move |source| ManagerError::Io { file, source };
-        Self::read_from(
-            folder,
-            |name| inside.read(name).map(Zeroizing::new).map_err(io(name)),
-            unlock,
-        )
-    }
-
     fn read_from(
         folder: Arc<dyn Folder>,
         read: impl Fn(&'static str) -> Result<Zeroizing<Vec<u8>>, ManagerError>,

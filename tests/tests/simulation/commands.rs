@@ -1,0 +1,184 @@
+//! The administrative commands, each as one or more calls of a daemon.
+
+use std::sync::Arc;
+
+use vault::manager::{Locked, RequestContext, RootWanted};
+use vault::node::port::Addresses;
+use vault::node::{Daemon, NodeChange};
+use vault_core::id::NodeId;
+use vault_core::node::{Availability, Role};
+use vault_core::settings::SettingsChange;
+
+use crate::clients;
+use crate::node::chain;
+use crate::stage::{below, lock, once_in, stage};
+use crate::task::{Outcome, call};
+
+/// Longer than any command waits by itself, in milliseconds.
+const PATIENT_MS: u64 = 120_000;
+
+/// A shell on one machine.
+#[derive(Clone, Copy)]
+pub struct Shell {
+    node: usize,
+    /// When the operator presses Ctrl-C, in milliseconds.
+    limit_ms: u64,
+}
+
+impl Shell {
+    /// Returns a shell in which every command runs to its end.
+    pub fn patient(node: usize) -> Self {
+        Self { node, limit_ms: PATIENT_MS }
+    }
+
+    /// Returns a shell in which a command is sometimes interrupted.
+    pub fn hasty(node: usize) -> Self {
+        let most = if once_in(2) { 60 } else { 1_000 };
+        if once_in(5) { Self { node, limit_ms: below(most) } } else { Self::patient(node) }
+    }
+
+    async fn run<T, F>(
+        self,
+        (name, target): (&'static str, &str),
+        work: impl FnOnce(Arc<Daemon>) -> F,
+    ) -> Outcome<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Outcome<T>> + Send + 'static,
+    {
+        stage().note(|| format!("operator on {}: {name} {target}", self.node));
+        let outcome = call(self.node, self.limit_ms, work).await;
+        let shown = outcome.as_ref().map(|_| ());
+        stage().note(|| format!("operator on {}: {name} {target}: {shown:?}", self.node));
+        *lock(&stage().succeeded).entry(name).or_default() += u64::from(outcome.is_ok());
+        outcome
+    }
+
+    /// Runs `swarm init`, and creates the clients' registers.
+    pub async fn init(self, autolock: bool) -> Outcome {
+        self.run(("init", ""), async move |daemon| {
+            let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
+            founded.await.map_err(chain)?.unlock_key.iter().for_each(write_down);
+            clients::create(&*daemon.manager().map_err(chain)?).await
+        })
+        .await
+    }
+
+    /// Runs `swarm join-token` on a manager, and `swarm join` here.
+    pub async fn join(self, manager: usize, role: Role) -> Outcome {
+        let ask = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
+        let tokens = call(manager, PATIENT_MS, ask).await?;
+        let (name, token) = match role {
+            Role::Manager => ("join-manager", tokens.manager),
+            Role::Worker => ("join-worker", tokens.worker),
+        };
+        let remote = stage().addr(manager).to_string();
+        self.run((name, ""), async move |daemon| {
+            let joined = daemon.join(remote, token, Availability::Active, Addresses::default());
+            let (_, is_done) = joined.await.map_err(chain)?;
+            if is_done { Ok(()) } else { Err("the join continues in the background".to_owned()) }
+        })
+        .await
+    }
+
+    /// Runs `node promote` or `node demote`.
+    pub async fn set_role(self, id: NodeId, role: Role) -> Outcome {
+        let name = if role == Role::Manager { "promote" } else { "demote" };
+        self.run((name, &label(id)), async move |daemon| {
+            let change = NodeChange { role: Some(role), ..NodeChange::default() };
+            let changed = daemon.update_node(RequestContext::default(), id.as_str(), change).await;
+            changed.map(drop).map_err(chain)
+        })
+        .await
+    }
+
+    /// Runs `node rm --force`.
+    pub async fn remove(self, id: NodeId) -> Outcome {
+        self.run(("remove", &label(id)), async move |daemon| {
+            let removed = daemon.remove_node(RequestContext::default(), id.as_str(), true).await;
+            removed.map(drop).map_err(chain)
+        })
+        .await
+    }
+
+    /// Runs `swarm leave`.
+    pub async fn leave(self, is_forced: bool) -> Outcome {
+        let name = if is_forced { "leave-force" } else { "leave" };
+        self.run((name, ""), async move |daemon| {
+            daemon.leave(is_forced, true).await.map(drop).map_err(chain)
+        })
+        .await
+    }
+
+    /// Runs `node renew`.
+    pub async fn renew(self, id: NodeId) -> Outcome {
+        self.run(("renew", &label(id)), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            let requested = manager.request_renewal(RequestContext::default(), id.as_str()).await;
+            requested.map(drop).map_err(chain)
+        })
+        .await
+    }
+
+    /// Runs `swarm ca --rotate`.
+    pub async fn rotate_root(self) -> Outcome {
+        let wanted = RootWanted { is_for_all: once_in(4), ..RootWanted::default() };
+        self.run(("rotate-root", ""), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            manager.rotate_root(RequestContext::default(), &wanted).await.map(drop).map_err(chain)
+        })
+        .await
+    }
+
+    /// Asks for a new data key.
+    pub async fn rotate_data_key(self) -> Outcome {
+        self.run(("rotate-data-key", ""), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            manager.rotate_keys(RequestContext::default()).await.map_err(chain)
+        })
+        .await
+    }
+
+    /// Runs `swarm update --autolock`.
+    pub async fn set_autolock(self, is_on: bool) -> Outcome {
+        let name = if is_on { "autolock-on" } else { "autolock-off" };
+        let pending = self.run((name, ""), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            manager.set_autolock(RequestContext::default(), is_on).await.map_err(chain)
+        });
+        match pending.await? {
+            Some(pending) => self.activate(pending).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `swarm unlock-key --rotate`.
+    pub async fn rotate_unlock_key(self) -> Outcome {
+        let pending = self.run(("rotate-unlock-key", ""), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            manager.rotate_unlock_key(RequestContext::default()).await.map_err(chain)
+        });
+        self.activate(pending.await?).await
+    }
+
+    /// Shows a pending unlock key and then activates it, as `coffer` does.
+    async fn activate(self, pending: Locked) -> Outcome {
+        write_down(&pending);
+        let version = pending.version;
+        self.run(("activate-unlock-key", ""), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            manager.activate_unlock_key(RequestContext::default(), version).await.map_err(chain)
+        })
+        .await
+    }
+}
+
+/// Keeps an unlock key that a command has shown.
+fn write_down(locked: &Locked) {
+    lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
+}
+
+/// Names a node and its machine, for the trace.
+pub fn label(id: NodeId) -> String {
+    format!("{id} at {:?}", stage().machine_of(id))
+}

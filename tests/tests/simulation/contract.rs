@@ -1,0 +1,103 @@
+//! The contract: if a majority of each voter set in force are running, unlocked and connected, a
+//! write succeeds within 10 s plus the time to transfer missing data.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::run::World;
+use crate::stage::{below, lock, now_ms, once_in, shuffled, stage};
+use crate::trouble::{self, is_up, start, stop};
+use crate::{clients, node, task};
+
+/// The contract's 10 s, and half a second to transfer a small log or snapshot.
+const WRITE_WITHIN_MS: u64 = 10_500;
+/// The time between two attempts to write through each manager.
+const PROBE_EVERY: Duration = Duration::from_millis(250);
+/// The longest pause between two starts, in milliseconds. Longer than any wait of a starting
+/// manager for its peers.
+const START_PAUSE_MS: u64 = 3_000;
+/// How long the survivors get to act on what they last heard from the stopped nodes.
+const AFTERMATH: Duration = Duration::from_secs(1);
+
+/// Leaves only a bare majority running, and requires that it serves.
+pub fn check(world: &mut World<'_>) {
+    trouble::heal(world);
+    // A node that is leaving has to finish or give up: its disk cannot be counted on.
+    world.operator.leaver().into_iter().for_each(|node| stop(world, node));
+    if once_in(3) {
+        // Some keep running, with whatever they hold in memory.
+        let kept = majority(&[]).unwrap_or_default();
+        stage().nodes().filter(|node| !kept.contains(node)).for_each(|node| stop(world, node));
+        world.pass(AFTERMATH);
+    } else {
+        stage().nodes().for_each(|node| stop(world, node));
+        stage().lossy_until_ms.store(0, Ordering::Relaxed);
+    }
+    let running: Vec<usize> = stage().nodes().filter(|node| is_up(world, *node)).collect();
+    let Some(chosen) = majority(&running) else {
+        let sets = lock(&stage().ledger).sets();
+        return stage().wrong(format!("no majority of {sets:?} has its disks any more"));
+    };
+    start_slowly(world, &chosen);
+    // The second write shows that no pending change takes the majority away again.
+    for pause_ms in [node::UNLOCK_MS, 1_000] {
+        world.pass(Duration::from_millis(pause_ms));
+        if !takes_write(world) {
+            let sets = lock(&stage().ledger).sets();
+            return stage().wrong(format!("machines {chosen:?} of {sets:?} take no write"));
+        }
+    }
+}
+
+/// Returns machines that hold a majority of each voter set: those given, and no more others than
+/// needed. Outdated managers are preferred, and come first.
+fn majority(given: &[usize]) -> Option<Vec<usize>> {
+    let ledger = lock(&stage().ledger);
+    let mut chosen = shuffled(stage().nodes());
+    if !once_in(4) {
+        chosen.sort_by_key(|node| ledger.last_index(*node));
+    }
+    ledger.has_majority(&chosen).then_some(())?;
+    for node in chosen.clone().into_iter().rev().filter(|node| !given.contains(node)) {
+        let others: Vec<usize> = chosen.iter().copied().filter(|other| *other != node).collect();
+        if ledger.has_majority(&others) {
+            chosen = others;
+        }
+    }
+    Some(chosen)
+}
+
+/// Starts the majority one by one. Workers, learners and removed managers may start before it.
+fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
+    let voters: Vec<usize> = {
+        let ledger = lock(&stage().ledger);
+        ledger.sets().into_iter().flatten().filter_map(|id| ledger.machine_of(id)).collect()
+    };
+    let bystanders = stage().nodes().filter(|node| !voters.contains(node) && once_in(2));
+    let order: Vec<usize> = bystanders.chain(majority.iter().copied()).collect();
+    stage().note(|| format!("contract: starting {order:?}, of which {majority:?} must suffice"));
+    for node in order {
+        let most = if once_in(4) { START_PAUSE_MS } else { 100 };
+        world.pass(Duration::from_millis(below(most)));
+        start(world, node);
+    }
+}
+
+fn takes_write(world: &mut World<'_>) -> bool {
+    // TCP would resend what the simulated network dropped; here only a keep-alive ends the wait.
+    let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
+    let (since, known) = (stage().moment(), lock(&stage().calls).len());
+    let is_written = || {
+        let calls = &lock(&stage().calls)[known..];
+        calls.iter().any(|call| call.start > since && call.is_write() && call.answer().is_some())
+    };
+    while now_ms() < connected_ms + WRITE_WITHIN_MS {
+        for node in stage().managers() {
+            task::spawn(node, |_| clients::write_once(node)).ok();
+        }
+        if world.until(PROBE_EVERY, is_written) {
+            return true;
+        }
+    }
+    false
+}

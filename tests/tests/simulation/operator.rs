@@ -1,0 +1,218 @@
+//! The operator: gives random commands through any manager, back to back, and often without
+//! waiting for the last one. A manager's disk is wiped only after its demotion has succeeded.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+use vault_core::id::NodeId;
+use vault_core::node::Role;
+use vault_core::state::State;
+
+use crate::commands::Shell;
+use crate::stage::{MANAGERS_MAX, Request, below, lock, now_ms, once_in, pick, stage};
+use crate::task::{self, Outcome, pause, until};
+
+/// How long the operator waits at most for a command before giving the next, in milliseconds.
+const WAIT_MS: u64 = 2_000;
+
+type Procedure = Pin<Box<dyn Future<Output = Outcome>>>;
+
+/// The operator and the commands that are running.
+#[derive(Default)]
+pub struct Operator {
+    /// Whether new commands are given.
+    pub is_active: bool,
+    running: Vec<Procedure>,
+    next_ms: u64,
+    notes: Notes,
+}
+
+/// The operator's notes, shared between commands.
+#[derive(Clone, Default)]
+struct Notes(Rc<RefCell<Written>>);
+
+#[derive(Default)]
+struct Written {
+    /// For each node, how many promotions were requested, and how many of them succeeded.
+    promotions: BTreeMap<NodeId, (u64, u64)>,
+    /// The machine of a manager that was told to leave, until its demotion is confirmed.
+    leaver: Option<usize>,
+}
+
+/// Forms a cluster of managers and one worker.
+pub async fn form(managers: usize) -> Outcome {
+    until(|| stage().nodes().all(|node| stage().daemon(node).is_some())).await;
+    Shell::patient(0).init(once_in(4)).await?;
+    for node in 1..=managers {
+        let role = if node < managers { Role::Manager } else { Role::Worker };
+        Shell::patient(node).join(0, role).await?;
+    }
+    Ok(())
+}
+
+impl Operator {
+    /// Continues the running commands, and gives the next one when it is due.
+    pub fn step(&mut self) {
+        self.running.retain_mut(|procedure| task::poll(procedure.as_mut()).is_none());
+        if self.running.is_empty() {
+            self.next_ms = self.next_ms.min(now_ms() + 100);
+        }
+        if !self.is_active || now_ms() < self.next_ms || self.leaver().is_some() {
+            return;
+        }
+        if let Some(procedure) = self.choose() {
+            self.running.push(procedure);
+            self.next_ms = now_ms() + below(if once_in(3) { 50 } else { WAIT_MS });
+        }
+    }
+
+    /// Returns whether no command is running.
+    pub fn is_idle(&self) -> bool {
+        self.running.is_empty() && lock(&stage().commands).iter().all(|call| call.is_finished())
+    }
+
+    /// Returns the machine of a manager that may be in the middle of `swarm leave --force`.
+    pub fn leaver(&self) -> Option<usize> {
+        self.notes.0.borrow().leaver
+    }
+
+    /// Picks a command that makes sense by what one manager lists, which may be outdated.
+    fn choose(&self) -> Option<Procedure> {
+        let by = pick(&stage().managers())?;
+        let state = stage().manager(by)?.consensus().view().state;
+        let with = |role| -> Vec<NodeId> {
+            state.nodes().filter(|node| node.role == role).map(|node| node.id).collect()
+        };
+        let (managers, workers) = (with(Role::Manager), with(Role::Worker));
+        let has_room = managers.len() < MANAGERS_MAX;
+        let (manager, worker) = (pick(&managers)?, pick(&workers));
+        // Now and then a worker whose machine is gone.
+        let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
+        let (shell, notes) = (Shell::hasty(by), self.notes.clone());
+        Some(match below(30) {
+            0..5 => {
+                let is_empty = |node: &usize| lock(&stage().spots[*node].disk).cluster().is_none();
+                let node = pick(&stage().nodes().filter(is_empty).collect::<Vec<_>>())?;
+                let role = if has_room && once_in(2) { Role::Manager } else { Role::Worker };
+                Box::pin(Shell::hasty(node).join(by, role))
+            }
+            5..9 if has_room => Box::pin(notes.promote(shell, candidate?)),
+            9..13 if managers.len() > 1 => Box::pin(notes.demote(shell, manager)),
+            13 | 14 => Box::pin(notes.replace(shell, manager, candidate?)),
+            15 => Box::pin(remove(shell, worker?)),
+            16 => Box::pin(Shell::hasty(stage().machine_of(worker?)?).leave(false)),
+            17..20 => self.leave(by, &state)?,
+            20..23 => Box::pin(shell.renew(if once_in(4) { worker? } else { manager })),
+            23 => Box::pin(shell.rotate_root()),
+            24 | 25 => Box::pin(shell.rotate_data_key()),
+            26 | 27 => match state.cluster()?.unlock_key {
+                Some(_) if once_in(2) => Box::pin(shell.rotate_unlock_key()),
+                Some(_) => Box::pin(shell.set_autolock(false)),
+                None => Box::pin(shell.set_autolock(true)),
+            },
+            28 => Box::pin(move_machine(stage().any())),
+            _ => return None,
+        })
+    }
+
+    /// Runs `swarm leave --force` on a manager. The command deletes the disk even if the others
+    /// cannot be reached, so it is given only if the cluster can lose that disk or nothing is wrong.
+    fn leave(&self, node: usize, state: &State) -> Option<Procedure> {
+        let id = stage().manager(node)?.node_id();
+        let staying = state.managers().filter(|node| node.desired_role() == Role::Manager);
+        let wanted: BTreeSet<u64> = staying.filter_map(|node| node.raft_id).collect();
+        let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
+        let ledger = lock(&stage().ledger);
+        let is_steady = self.is_idle() && wanted.len() > 1 && ledger.sets() == [wanted].into();
+        let is_spare = ledger.has_majority(&others);
+        let is_calm = !stage().is_troubled.load(Ordering::Relaxed)
+            && stage().lossy_until_ms.load(Ordering::Relaxed) <= now_ms()
+            && ledger.sets().into_iter().flatten().all(|voter| {
+                let manager = ledger.machine_of(voter).and_then(|at| stage().manager(at));
+                manager.is_some_and(|manager| manager.consensus().standing().leader.is_some())
+            });
+        if !is_steady || !(is_spare || is_calm) {
+            return None;
+        }
+        let (notes, shell) =
+            (self.notes.clone(), if is_spare { Shell::hasty(node) } else { Shell::patient(node) });
+        notes.0.borrow_mut().leaver = Some(node);
+        stage().needs_calm.store(!is_spare, Ordering::Relaxed);
+        Some(Box::pin(async move {
+            let left = shell.leave(true).await;
+            stage().needs_calm.store(false, Ordering::Relaxed);
+            // The others may not have heard of it.
+            while any_shell().await.set_role(id, Role::Worker).await.is_err() {
+                pause(200).await;
+            }
+            notes.0.borrow_mut().leaver = None;
+            left
+        }))
+    }
+}
+
+impl Notes {
+    fn promotions(&self, id: NodeId) -> (u64, u64) {
+        self.0.borrow().promotions.get(&id).copied().unwrap_or_default()
+    }
+
+    async fn promote(self, shell: Shell, id: NodeId) -> Outcome {
+        self.0.borrow_mut().promotions.entry(id).or_default().0 += 1;
+        shell.set_role(id, Role::Manager).await?;
+        self.0.borrow_mut().promotions.entry(id).or_default().1 += 1;
+        Ok(())
+    }
+
+    /// Demotes a manager, and sometimes wipes its machine as soon as that has succeeded.
+    async fn demote(self, shell: Shell, id: NodeId) -> Outcome {
+        let (_, finished) = self.promotions(id);
+        shell.set_role(id, Role::Worker).await?;
+        if once_in(2) {
+            return Ok(());
+        }
+        if self.promotions(id).0 > finished {
+            // A promotion may take effect after the demotion. Only a removal is final.
+            any_shell().await.remove(id).await?;
+        }
+        wipe(id);
+        Ok(())
+    }
+
+    /// Runs `node promote new; node demote old`.
+    async fn replace(self, shell: Shell, old: NodeId, new: NodeId) -> Outcome {
+        self.clone().promote(shell, new).await.ok();
+        self.demote(shell, old).await
+    }
+}
+
+/// Removes a worker. Its machine is wiped, leaves, or keeps running.
+async fn remove(shell: Shell, id: NodeId) -> Outcome {
+    shell.remove(id).await?;
+    match (below(3), stage().machine_of(id)) {
+        (0, _) => wipe(id),
+        (1, Some(node)) => Shell::hasty(node).leave(true).await?,
+        _ => {}
+    }
+    Ok(())
+}
+
+fn wipe(id: NodeId) {
+    if let Some(node) = stage().machine_of(id) {
+        *lock(&stage().spots[node].request) = Some(Request::Wipe);
+    }
+}
+
+async fn move_machine(node: usize) -> Outcome {
+    lock(&stage().spots[node].request).get_or_insert(Request::Move);
+    *lock(&stage().succeeded).entry("move").or_default() += 1;
+    Ok(())
+}
+
+/// Returns a shell on any manager, once one is running.
+async fn any_shell() -> Shell {
+    until(|| !stage().managers().is_empty()).await;
+    Shell::patient(pick(&stage().managers()).expect("one is running"))
+}

@@ -1,0 +1,148 @@
+//! After a history, with every machine running: each node must reach the role that its record asks
+//! for, and every rotation must end. The operator steps in only where the documentation says so.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use vault::node::Daemon;
+use vault::raft::Standing;
+use vault_core::node::{Node, NodeStatus, Role};
+use vault_core::state::State;
+
+use crate::commands::{Shell, label};
+use crate::run::World;
+use crate::stage::{lock, now_ms, pick, stage};
+use crate::task::Outcome;
+use crate::trouble;
+
+/// How long settling may take, in milliseconds. A root rotation waits 30 s for a silent node.
+const SETTLED_WITHIN_MS: u64 = 90_000;
+/// How long a node gets to find out by itself what became of it, in milliseconds.
+const HELP_AFTER_MS: u64 = 4_000;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How long the operator waits for one repair.
+const REPAIR_WITHIN: Duration = Duration::from_secs(10);
+
+/// Starts every machine, and requires that the cluster settles.
+pub fn check(world: &mut World<'_>) {
+    stage().note(|| "settling".to_owned());
+    for node in stage().nodes() {
+        stage().spots[node].stays_down.store(false, Ordering::Relaxed);
+        trouble::start(world, node);
+    }
+    let start_ms = now_ms();
+    loop {
+        world.pass(LOOK_EVERY);
+        let mut open = unsettled();
+        open.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
+        if open.is_empty() {
+            return;
+        }
+        if now_ms() > start_ms + SETTLED_WITHIN_MS {
+            return stage().wrong(format!("unsettled: {}", open.join("; ")));
+        }
+        if world.operator.leaver().is_none() {
+            world.finish(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
+        }
+    }
+}
+
+/// Returns the leader's machine and what it knows, if no other manager has applied more.
+fn leader() -> Option<(usize, State, Standing)> {
+    let leads = stage().managers().into_iter().filter_map(|node| {
+        let manager = stage().manager(node)?;
+        let (view, standing) = (manager.consensus().view(), manager.consensus().standing());
+        let is_current = standing.leader.is_some() && *manager.consensus().leads().borrow();
+        is_current.then(|| (node, State::clone(&view.state), standing))
+    });
+    leads.max_by_key(|(_, _, standing)| standing.term)
+}
+
+/// Describes everything that has not settled yet.
+fn unsettled() -> Vec<String> {
+    let Some((_, state, standing)) = leader() else { return vec!["no leader".to_owned()] };
+    let mut open = Vec::new();
+    for record in state.nodes() {
+        let daemon = stage().machine_of(record.id).and_then(|node| stage().daemon(node));
+        if !daemon.is_some_and(|daemon| has_role(&daemon, record, &standing)) {
+            open.push(format!("{} is not a working {:?}", label(record.id), record.role));
+        } else if state.is_to_renew(record) || record.seat.is_changing_key() {
+            open.push(format!("{} has not renewed its keys", label(record.id)));
+        }
+    }
+    let is_removed =
+        |node: &usize| lock(&stage().spots[*node].id).is_some_and(|id| state.node(id).is_none());
+    open.extend(stage().nodes().filter(is_removed).map(|node| format!("{node} has not left")));
+    let is_starting = |node: &usize| stage().daemon(*node).is_none_or(|daemon| daemon.is_locked());
+    open.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
+    let checks = [
+        (standing.is_changing, "the voters are changing"),
+        (standing.members.len() != state.managers().count(), "Raft has other members"),
+        (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
+        (state.cluster().is_none_or(|one| one.roots.change.is_some()), "the root is rotating"),
+    ];
+    open.extend(checks.iter().filter(|(is_open, _)| *is_open).map(|(_, what)| (*what).to_owned()));
+    open
+}
+
+fn has_role(daemon: &Daemon, record: &Node, leader: &Standing) -> bool {
+    let member = leader.of_node(record.id.as_str());
+    let acts = match record.role {
+        Role::Manager => daemon.manager().is_ok_and(|manager| {
+            let own = manager.membership().raft_id;
+            let addr = stage().machine_of(record.id).map(|node| stage().addr(node).to_string());
+            member.is_some_and(|member| member.is_voter && member.raft_id == own)
+                && manager.consensus().standing().leader == leader.leader
+                && addr.as_ref() == Some(&record.addr)
+        }),
+        Role::Worker => {
+            member.is_none() && daemon.worker().is_some_and(|one| one.seen().through.is_some())
+        }
+    };
+    acts && record.role == record.desired_role() && record.status == NodeStatus::Ready
+}
+
+/// Does one thing that needs an operator.
+async fn repair(is_late: bool) -> Outcome {
+    let (at, state, standing) = leader().ok_or("no leader")?;
+    for node in stage().nodes() {
+        let Some((id, daemon)) = lock(&stage().spots[node].id).zip(stage().daemon(node)) else {
+            continue;
+        };
+        let is_member = standing.of_node(id.as_str()).is_some();
+        let must_leave = match state.node(id) {
+            None => standing.applied_index == standing.last_index,
+            Some(_) => is_late && !is_member && is_stranded(&daemon, &state),
+        };
+        if must_leave {
+            return Shell::patient(node).leave(true).await;
+        }
+    }
+    // The machine has left, was wiped, or gave up joining.
+    let gone = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
+    let Some(gone) = pick(&gone.collect::<Vec<_>>()) else { return Ok(()) };
+    if gone.role == Role::Manager {
+        Shell::patient(at).set_role(gone.id, Role::Worker).await?;
+    }
+    Shell::patient(at).remove(gone.id).await
+}
+
+/// Returns whether a node outside Raft has no way, by design, to learn who the managers are now.
+fn is_stranded(daemon: &Daemon, state: &State) -> bool {
+    let is_current = |id: &str, addr: &str| {
+        state.managers().any(|manager| manager.id.as_str() == id && manager.addr == addr)
+    };
+    if let Some(worker) = daemon.worker() {
+        // Every manager that it knew has moved or was replaced.
+        return !worker.known().managers.iter().any(|one| is_current(&one.node_id, &one.addr));
+    }
+    // A manager that missed its demotion never erases its state on one peer's word.
+    daemon.manager().is_ok_and(|manager| {
+        let members = manager.consensus().standing().members;
+        let own = manager.membership();
+        let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
+        let witnesses = others.clone().filter(|one| is_current(&one.node_id, &one.addr)).count();
+        let has_too_few = witnesses < 2 || 2 * witnesses <= others.count();
+        has_too_few && state.has_removed(own.node, own.raft_id)
+    })
+}

@@ -1,0 +1,64 @@
+//! The operator's tasks. They run outside all nodes and without a runtime: the world polls them
+//! after each step.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use tokio::task::JoinHandle;
+use vault::node::Daemon;
+
+use crate::stage::{lock, now_ms, stage};
+
+/// The result of a command, with the error as the operator reads it.
+pub type Outcome<T = ()> = Result<T, String>;
+
+/// Polls a task once.
+pub fn poll<T>(task: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Option<T> {
+    match task.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+/// Waits for a condition.
+pub async fn until(mut is_so: impl FnMut() -> bool) {
+    poll_fn(|_| if is_so() { Poll::Ready(()) } else { Poll::Pending }).await;
+}
+
+/// Waits for simulated time to pass.
+pub async fn pause(millis: u64) {
+    let end = now_ms() + millis;
+    until(|| now_ms() >= end).await;
+}
+
+/// Starts work in a node's process.
+pub fn spawn<F>(node: usize, work: impl FnOnce(Arc<Daemon>) -> F) -> Outcome<JoinHandle<F::Output>>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let process = lock(&stage().spots[node].process).clone();
+    let (daemon, runtime) = process.ok_or("the daemon is not running")?;
+    Ok(runtime.spawn(work(daemon)))
+}
+
+/// Calls a node's daemon, and waits for at most `limit_ms`. An abandoned call continues, as it does
+/// behind the daemon's API when its client exits.
+pub async fn call<T, F>(
+    node: usize,
+    limit_ms: u64,
+    work: impl FnOnce(Arc<Daemon>) -> F,
+) -> Outcome<T>
+where
+    T: Send + 'static,
+    F: Future<Output = Outcome<T>> + Send + 'static,
+{
+    let (call, end) = (spawn(node, work)?, now_ms() + limit_ms);
+    lock(&stage().commands).push(call.abort_handle());
+    until(|| call.is_finished() || now_ms() >= end).await;
+    if !call.is_finished() {
+        return Err("abandoned".to_owned());
+    }
+    call.await.map_err(|_| "the daemon has died")?
+}
