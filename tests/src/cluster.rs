@@ -7,6 +7,7 @@ use crate::daemon::Daemon;
 use crate::messages::{KeyStatus, KeyStatusResponse};
 use crate::node::Node;
 use crate::run::Run;
+use crate::scratch::random_name;
 use crate::wait::{wait_for, wait_until};
 use crate::wire::Wire;
 
@@ -45,6 +46,28 @@ pub fn token(node: &Node, role: &str) -> String {
 pub fn join(node: &Node, other: &Node, token: &str) -> Run {
     let address = other.address().expect("it has one");
     node.coffer(&["swarm", "join", "--token", token, address])
+}
+
+/// Joins a running node as a worker, waits until it is ready, and returns its ID.
+#[track_caller]
+pub fn add_worker(node: &Node, manager: &Node) -> String {
+    join(node, manager, &token(manager, "worker")).said();
+    let own = id(node);
+    wait_listed(manager, &own, "Ready");
+    own
+}
+
+/// Returns whether a node is a worker that has a session with the managers.
+pub fn has_session(node: &Node) -> bool {
+    status(node).is_some_and(|status| !text(&status, "SessionThrough").is_empty())
+}
+
+/// Waits until a manager accepts a write.
+#[track_caller]
+pub fn wait_for_write(node: &Node) {
+    wait_until("a write is accepted", || {
+        node.coffer_reading(&["config", "create", &random_name(), "-"], b"value").code == Some(0)
+    });
 }
 
 /// What a node knows of its cluster, also without a majority.

@@ -40,6 +40,12 @@ impl Run {
         self.said().trim_end().to_owned()
     }
 
+    /// Asserts that it exited with 0, whatever progress it reported.
+    #[track_caller]
+    pub fn succeeded(self) {
+        assert_eq!(self.code, Some(0), "{self:?}");
+    }
+
     /// Asserts that it was refused with this line and printed no result.
     #[track_caller]
     pub fn refused(self, text: &str) {

@@ -1,0 +1,79 @@
+//! A manager misses a change of keys, and then the whole cluster goes down. Any majority that
+//! starts again must serve, even if it includes the outdated manager.
+
+use tests::cluster::{form, id, leader, listed, nodes, status, wait_for_newer_key, wait_for_write};
+use tests::{Daemon, Node, faketime, wait_until};
+
+use super::away::write_past;
+
+const DAY_SECS: i64 = 86_400;
+
+/// Returns three nodes whose clocks the test can set.
+fn nodes_with_clocks() -> Option<[Node; 3]> {
+    let nodes = nodes::<3>()?;
+    if faketime::library().is_none() {
+        tests::skipped("needs libfaketime to set the clocks");
+        return None;
+    }
+    Some(nodes.map(|node| {
+        let environment = faketime::environment(&node).unwrap();
+        node.with_environment(environment)
+    }))
+}
+
+/// Forms a cluster, stops the last manager, and restarts the others `seconds` later.
+fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
+    let mut daemons = form(nodes);
+    let last = id(&nodes[2]);
+    wait_for_write(&nodes[2]);
+    daemons.remove(2).kill();
+    wait_until("the last manager is down", || listed(&nodes[0], &last).starts_with("Down"));
+    daemons.into_iter().for_each(Daemon::end);
+    nodes.iter().for_each(|node| faketime::step(node, seconds));
+    [nodes[0].start(), nodes[1].start()]
+}
+
+#[test]
+fn a_manager_that_missed_renewals_may_start_first() {
+    let Some(nodes) = nodes_with_clocks() else { return };
+    // Every certificate is due after four fifths of its 90 days.
+    let daemons = leave_one_behind(&nodes, 75 * DAY_SECS);
+    wait_until("both have renewed", || {
+        daemons.iter().all(|daemon| daemon.log().contains("this manager has a new certificate"))
+    });
+    nodes[..2].iter().for_each(wait_for_write);
+    daemons.into_iter().for_each(Daemon::kill);
+    let _daemons = [2, 0, 1].map(|at| nodes[at].start());
+    nodes.iter().for_each(wait_for_write);
+}
+
+#[test]
+fn a_manager_that_missed_a_root_rotation_completes_a_majority() {
+    let Some(nodes) = nodes_with_clocks() else { return };
+    // A rotation does not wait for a manager that has been down for so long.
+    let daemons = leave_one_behind(&nodes, DAY_SECS);
+    wait_for_write(&nodes[0]);
+    nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    daemons.into_iter().for_each(Daemon::kill);
+    let _daemons = [2, 0].map(|at| nodes[at].start());
+    wait_for_write(&nodes[2]);
+}
+
+#[test]
+fn a_manager_that_missed_a_data_key_completes_a_majority() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let nodes = nodes.map(|node| node.with_log_segments_of(65_536));
+    let mut daemons = form(&nodes);
+    nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").said();
+    daemons.remove(2).kill();
+    let by = &nodes[leader(&[&nodes[0], &nodes[1]])];
+    by.coffer(&["swarm", "rotate-keys", "--detach"]).succeeded();
+    wait_for_newer_key(&[&nodes[0], &nodes[1]], 1);
+    // The outdated manager needs a snapshot, which is sealed under the key that it missed.
+    write_past(&[&nodes[0], &nodes[1]], status(by).unwrap()["AppliedIndex"].as_u64().unwrap());
+    daemons.into_iter().for_each(Daemon::kill);
+    let _daemons = [2, 0].map(|at| nodes[at].start());
+    wait_for_write(&nodes[2]);
+    let shown = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "kept"]);
+    assert_eq!(shown.word(), "c2hvd24=");
+}

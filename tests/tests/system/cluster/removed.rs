@@ -1,0 +1,54 @@
+//! Managers that were removed while they were down, and the guards of `--force-new-cluster`.
+
+use tests::cluster::{form, id, nodes, voters, wait_for_write};
+use tests::wait_until;
+
+const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
+
+#[test]
+fn a_removed_manager_says_so_and_forces_no_cluster() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let (by, removed) = (&nodes[0], &nodes[2]);
+    let removed_id = id(removed);
+    wait_for_write(removed);
+    daemons.remove(2).kill();
+    wait_for_write(by);
+    by.coffer(&["node", "demote", &removed_id]).succeeded();
+    by.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
+    // Its certificate is of no use any more, and it must still find out.
+    by.coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    let _daemon = removed.start();
+    wait_until("it says that it was removed", || {
+        removed.coffer(&["status"]).stdout.contains("was removed")
+    });
+    let status = removed.coffer(&["status"]);
+    assert_eq!(status.code, Some(2), "{status:?}");
+    assert!(!status.stdout.contains("--force-new-cluster"), "{status:?}");
+    let refused = removed.coffer(&FORCE);
+    assert!(refused.code == Some(1) && refused.stderr.contains("removed"), "{refused:?}");
+    removed.coffer(&["swarm", "leave", "--force"]).succeeded();
+}
+
+#[test]
+fn no_cluster_is_forced_while_a_peer_has_a_leader() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let _daemons = form(&nodes);
+    nodes.iter().for_each(wait_for_write);
+    let refused = nodes[2].coffer(&FORCE);
+    assert!(refused.code == Some(1) && refused.stderr.contains("leader"), "{refused:?}");
+    wait_for_write(&nodes[2]);
+    assert_eq!(voters(&nodes[2]), 3);
+}
+
+#[test]
+fn a_compromised_root_rotation_demotes_managers_that_are_down() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let (by, down) = (&nodes[0], id(&nodes[2]));
+    daemons.remove(2).kill();
+    wait_for_write(by);
+    by.coffer(&["swarm", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
+    wait_until("two managers vote", || voters(by) == 2);
+    assert_eq!(by.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down]).word(), "worker");
+}

@@ -1,0 +1,232 @@
+//! Promotions and demotions: they finish despite faults and other changes, and the commands
+//! succeed only once Raft agrees.
+
+use std::fs::{self, File};
+use std::process::Stdio;
+
+use rustix::process::Signal;
+use tests::cluster::{
+    add_worker, form, has_session, id, join, leader, listed, nodes, token, voters, wait_for_write,
+};
+use tests::node::{is_root, own_address};
+use tests::proxy::{Proxies, Rule};
+use tests::{Daemon, Node, wait_until};
+
+/// Slows the two steps of a membership change enough for a fault to land between them.
+const DELAY_MS: u64 = 40;
+
+/// Returns the role in a node's record, as far as a manager has applied the log.
+fn recorded_role(by: &Node, id: &str) -> String {
+    let run = by.coffer(&["node", "inspect", "--stale", "--format", "{{.Spec.Role}}", id]);
+    run.stdout.trim().to_owned()
+}
+
+/// Starts a command, and interrupts it once it has changed the role in the node's record.
+fn request_role(by: &Node, command: &str, id: &str, role: &str) {
+    let mut command = by.coffer_command(&["node", command, id]);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    wait_until("the record has the new role", || {
+        let has_exited = child.try_wait().unwrap().is_some();
+        let is_changed = recorded_role(by, id) == role;
+        let mut error = || std::io::read_to_string(child.stderr.take().unwrap()).unwrap();
+        assert!(is_changed || !has_exited, "the command failed: {}", error());
+        is_changed
+    });
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+/// Two managers that reach each other through proxies.
+struct Pair<'a> {
+    nodes: &'a [Node; 2],
+    daemons: Vec<Daemon<'a>>,
+    proxies: Proxies,
+}
+
+impl<'a> Pair<'a> {
+    fn nodes() -> Option<[Node; 2]> {
+        if !is_root() {
+            tests::skipped("needs root: the proxies identify a caller through /proc");
+            return None;
+        }
+        Some(nodes::<2>()?.map(|node| node.behind(&own_address())))
+    }
+
+    fn form(nodes: &'a [Node; 2]) -> Self {
+        let route = |node: &Node| {
+            (node.advertised().unwrap().to_owned(), node.address().unwrap().to_owned())
+        };
+        let proxies = Proxies::start(&nodes.each_ref().map(route));
+        let mut pair = Self { nodes, daemons: Vec::new(), proxies };
+        pair.restart();
+        nodes[0].coffer(&["swarm", "init"]).said();
+        join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).succeeded();
+        wait_until("both vote", || nodes.iter().all(|node| voters(node) == 2));
+        wait_until("both are ready", || {
+            nodes.iter().all(|node| listed(&nodes[0], &id(node)).starts_with("Ready"))
+        });
+        pair
+    }
+
+    fn restart(&mut self) {
+        self.daemons.iter().for_each(|daemon| daemon.signal(Signal::KILL));
+        self.daemons.drain(..).for_each(Daemon::kill);
+        for (at, node) in self.nodes.iter().enumerate() {
+            let started = Daemon::spawn(node, node.cofferd());
+            self.proxies.runs(at, Some(started.pid()));
+            self.daemons.push(started.ready());
+        }
+    }
+
+    /// Demotes one manager through the other, and stops all traffic as soon as the leader has
+    /// changed the record. Raft needs two more round trips. Returns the remaining manager.
+    fn begin_demotion(&self, is_leader_demoted: bool) -> &'a Node {
+        let lead = leader(&self.nodes.each_ref());
+        let demoted = if is_leader_demoted { lead } else { 1 - lead };
+        let (remaining, id) = (&self.nodes[1 - demoted], id(&self.nodes[demoted]));
+        // Polling with a command would be too slow.
+        let path = remaining.scratch().path("events");
+        let mut events = self.nodes[lead].coffer_command(&["events", "--since", "1h"]);
+        let events = events.stdout(File::create(&path).unwrap()).spawn().unwrap();
+        let printed = || fs::read_to_string(&path).unwrap();
+        wait_until("events are printed", || !printed().is_empty());
+        self.change_rules(|rule| rule.delay_ms = DELAY_MS);
+        let mut demote = remaining.coffer_command(&["node", "demote", &id]);
+        let demote = demote.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let is_request = |line: &str| line.contains("node update") && line.contains("by=root");
+        wait_until("the record changes", || printed().lines().any(is_request));
+        self.change_rules(|rule| rule.is_held = true);
+        for mut child in [events, demote] {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+        remaining
+    }
+
+    fn change_rules(&self, change: impl Fn(&mut Rule)) {
+        self.proxies.change(|rules| rules.iter_mut().flatten().for_each(change));
+    }
+}
+
+fn restart_during_a_demotion(is_leader_demoted: bool) {
+    let Some(nodes) = Pair::nodes() else { return };
+    let mut pair = Pair::form(&nodes);
+    let remaining = pair.begin_demotion(is_leader_demoted);
+    pair.restart();
+    pair.proxies.heal();
+    wait_until("one manager votes", || voters(remaining) == 1);
+    wait_for_write(remaining);
+}
+
+#[test]
+fn demoting_the_follower_survives_a_restart_of_both() {
+    restart_during_a_demotion(false);
+}
+
+#[test]
+fn demoting_the_leader_survives_a_restart_of_both() {
+    restart_during_a_demotion(true);
+}
+
+#[test]
+fn a_replaced_lone_manager_can_be_wiped_at_once() {
+    let Some([old, new]) = nodes::<2>() else { return };
+    let (old_daemon, _new_daemon) = (old.start_cluster(), new.start());
+    let (old_id, new_id) = (id(&old), add_worker(&new, &old));
+    old.secret("kept", b"value");
+    old.coffer(&["node", "promote", &new_id]).succeeded();
+    old.coffer(&["node", "demote", &old_id]).succeeded();
+    old_daemon.kill();
+    wait_for_write(&new);
+    assert_eq!(new.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "kept");
+}
+
+#[test]
+fn a_dead_worker_that_is_promoted_is_no_voter() {
+    let Some([manager, worker]) = nodes::<2>() else { return };
+    let (_manager, daemon) = (manager.start_cluster(), worker.start());
+    let worker_id = add_worker(&worker, &manager);
+    daemon.kill();
+    request_role(&manager, "promote", &worker_id, "manager");
+    let shown = listed(&manager, &worker_id);
+    assert!(!shown.contains("Reachable"), "{shown}");
+    let refused = manager.coffer(&["node", "demote", &id(&manager)]);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    wait_for_write(&manager);
+}
+
+#[test]
+fn a_demotion_right_after_another_managers_death_is_refused() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let lead = leader(&nodes.each_ref());
+    let (dead, alive) = ((lead + 1) % 3, (lead + 2) % 3);
+    let ids = nodes.each_ref().map(id);
+    wait_until("all are ready", || {
+        ids.iter().all(|id| listed(&nodes[lead], id).starts_with("Ready"))
+    });
+    daemons.remove(dead).kill();
+    let refused = nodes[lead].coffer(&["node", "demote", &ids[alive]]);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("quorum"), "{refused:?}");
+    assert_eq!(recorded_role(&nodes[lead], &ids[alive]), "manager");
+    wait_for_write(&nodes[lead]);
+}
+
+#[test]
+fn a_promotion_waits_for_a_voter_that_is_down() {
+    let Some(nodes) = nodes::<4>() else { return };
+    let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
+    let (by, down) = (&nodes[0], id(&nodes[2]));
+    let worker = add_worker(&nodes[3], by);
+    daemons.remove(2).kill();
+    wait_for_write(by);
+    let failed = by.coffer(&["node", "promote", &worker]);
+    assert_eq!(failed.code, Some(1), "{failed:?}");
+    let name = by.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down]).word();
+    assert!(failed.stderr.contains(&format!("waiting for {name},")), "{failed:?}");
+    assert_eq!(voters(by), 3);
+    let _back = nodes[2].start();
+    wait_until("the promotion finishes", || voters(by) == 4);
+}
+
+#[test]
+fn demoting_the_missing_voter_lets_a_promotion_finish() {
+    let Some(nodes) = nodes::<4>() else { return };
+    let (mut daemons, _worker) = (form(&nodes[..3]), nodes[3].start());
+    let (by, down) = (&nodes[0], id(&nodes[2]));
+    let worker = add_worker(&nodes[3], by);
+    daemons.remove(2).kill();
+    wait_for_write(by);
+    request_role(by, "promote", &worker, "manager");
+    by.coffer(&["node", "demote", &down]).succeeded();
+    wait_until("the promotion finishes", || listed(by, &worker) == "Ready Reachable");
+    assert_eq!(voters(by), 3);
+    wait_for_write(&nodes[3]);
+}
+
+#[test]
+fn role_changes_and_a_root_rotation_finish_back_to_back() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let (_managers, _worker) = (form(&nodes[..2]), nodes[2].start());
+    let (by, node) = (&nodes[0], &nodes[2]);
+    let node_id = add_worker(node, by);
+    for (command, count) in [("promote", 3), ("demote", 2), ("promote", 3), ("demote", 2)] {
+        by.coffer(&["node", command, &node_id]).succeeded();
+        assert_eq!(voters(by), count, "after {command}");
+    }
+    by.coffer(&["swarm", "ca", "--rotate"]).succeeded();
+    wait_until("the node is a worker", || has_session(node) && listed(by, &node_id) == "Ready");
+}
+
+#[test]
+fn a_worker_with_a_new_address_can_be_promoted() {
+    let Some([manager, worker]) = nodes::<2>() else { return };
+    let (_manager, daemon) = (manager.start_cluster(), worker.start());
+    let worker_id = add_worker(&worker, &manager);
+    daemon.end();
+    let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&own_address()));
+    manager.coffer(&["node", "promote", &worker_id]).succeeded();
+    wait_until("both vote", || voters(&worker) == 2);
+    wait_for_write(&worker);
+}
