@@ -16,6 +16,7 @@ mod golden;
 mod hostile;
 mod lock;
 mod metrics;
+mod operations;
 mod planted;
 mod soak;
 mod store;

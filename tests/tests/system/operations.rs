@@ -1,0 +1,234 @@
+//! Random operator commands and faults against real nodes, while clients write.
+//!
+//! A run is a series of episodes. Each has a few bursts of commands and faults. After a burst,
+//! `status` must not exit with 0 where no majority runs, and any majority must accept a write in
+//! time. After an episode, every node must settle in its role and hold every acknowledged write.
+//!
+//! `.ci/long operations` runs 1,000 commands and 1,000 faults. `COFFER_OPERATIONS` sets that
+//! number and `COFFER_SEED` the random choices; timing still differs from run to run.
+
+mod commands;
+mod faults;
+mod journal;
+mod machine;
+mod settle;
+mod writers;
+
+use std::sync::atomic::AtomicBool;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tests::Node;
+use tests::disk::chance::Chance;
+use tests::wait::Over;
+
+use journal::Journal;
+use machine::{Machine, Vote};
+use writers::Writes;
+
+const NODES: usize = 5;
+/// The number of commands, and of faults, in the gate.
+const SHORT_RUN: usize = 20;
+/// The time in which a running majority must accept a write.
+const CONTRACT: Duration = Duration::from_secs(10);
+/// Added to `CONTRACT` for debug builds on a busy machine. Writes that need it are counted.
+const ALLOWANCE: Duration = Duration::from_secs(20);
+
+#[test]
+fn a_running_majority_serves_through_random_operations() {
+    if !tests::node::is_root() {
+        return tests::skipped("needs root to reset another process's connections");
+    }
+    let Some(nodes) = tests::cluster::nodes::<NODES>() else { return };
+    let size = std::env::var("COFFER_OPERATIONS")
+        .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
+    let seed = Chance::seed();
+    println!("repeat with: COFFER_SEED={seed} COFFER_OPERATIONS={size} .ci/long operations");
+    let (writes, is_over) = (Writes::default(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        let _over = Over(&is_over);
+        let mut cluster = Cluster::form(&nodes, &writes, seed);
+        for node in &nodes {
+            scope.spawn(|| writes.keep_writing(node, &is_over));
+        }
+        while cluster.journal.total("command") < size || cluster.journal.total("fault") < size {
+            cluster.run_episode();
+        }
+    });
+}
+
+/// The nodes under test, and what their operator knows about them.
+struct Cluster<'a> {
+    machines: Vec<Machine<'a>>,
+    writes: &'a Writes,
+    random: Chance,
+    journal: Journal,
+    /// Every unlock key that a command has printed.
+    unlock_keys: Vec<String>,
+    episode: Episode,
+}
+
+/// What has happened since the cluster last settled.
+#[derive(Default)]
+struct Episode {
+    /// The IDs and addresses of the managers at the start.
+    managers: Vec<(String, String)>,
+    has_moved: bool,
+    has_compromised_root: bool,
+    /// A manager may still be leaving. More faults could make it leave without a majority.
+    is_leaving: bool,
+}
+
+impl<'a> Cluster<'a> {
+    /// Starts three managers and a worker. The last node is in no cluster.
+    fn form(nodes: &'a [Node], writes: &'a Writes, seed: u64) -> Self {
+        let mut cluster = Self {
+            machines: nodes.iter().map(Machine::new).collect(),
+            writes,
+            random: Chance::new(seed),
+            journal: Journal::new(seed),
+            unlock_keys: Vec::new(),
+            episode: Episode::default(),
+        };
+        cluster.start_all();
+        let first = &nodes[0];
+        first.coffer(&["swarm", "init"]).succeeded();
+        for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
+            tests::cluster::join(node, first, &tests::cluster::token(first, role)).succeeded();
+        }
+        cluster
+    }
+
+    fn run_episode(&mut self) {
+        if self.episode.managers.is_empty() {
+            self.settle();
+        }
+        if self.random.below(4) == 0 {
+            self.keep_one_off_through_a_change();
+        }
+        for _ in 0..=self.random.below(3) {
+            self.run_burst();
+            if self.episode.is_leaving {
+                break;
+            }
+            self.check_status_without_majority();
+            self.check_majority_serves();
+        }
+        self.settle();
+    }
+
+    /// Runs a few commands back to back. Most bursts have faults during and between them.
+    fn run_burst(&mut self) {
+        let is_calm = self.random.below(4) == 0;
+        for _ in 0..2 + self.random.below(3) {
+            let is_behind = self.journal.total("fault") < self.journal.total("command");
+            let has_fault = !is_calm && (is_behind || self.random.toss());
+            self.run_random_command(has_fault);
+            if self.episode.is_leaving {
+                return;
+            }
+            if !is_calm && is_behind {
+                self.inject_fault();
+            }
+        }
+    }
+
+    /// Starts machines in random order until a majority runs, and waits for a write.
+    fn check_majority_serves(&mut self) {
+        while !self.has_majority() {
+            let down = self.pick(|machine| !machine.is_running()).expect("all would be a majority");
+            self.start(down);
+        }
+        let start = Instant::now();
+        while !self.writes.has_succeeded_since(start) {
+            assert!(
+                start.elapsed() < CONTRACT + ALLOWANCE,
+                "a majority runs, but accepts no write:\n{}",
+                self.describe()
+            );
+            thread::sleep(Duration::from_millis(10));
+        }
+        self.journal.measure("first write", start.elapsed());
+        if start.elapsed() > CONTRACT {
+            self.journal.count("check", "first write needed the allowance");
+        }
+    }
+
+    fn check_status_without_majority(&mut self) {
+        if !self.lacks_majority() {
+            return;
+        }
+        let running = self.machines.iter().filter(|one| one.is_running());
+        let calls: Vec<_> = running.map(|machine| machine.spawn(&["status"])).collect();
+        for call in calls {
+            let run = call.finish(CONTRACT + ALLOWANCE);
+            assert!(matches!(run.code, Some(1 | 2)), "status without a majority: {run:?}");
+            self.journal.count("check", "status without a majority");
+        }
+    }
+
+    /// Returns whether a majority runs in every voter set that could be in force.
+    fn has_majority(&self) -> bool {
+        let down = self.count(|one| !one.is_running() && one.vote != Vote::No);
+        down == 0 || self.count(|one| one.is_running() && one.vote == Vote::Yes) > down
+    }
+
+    /// Returns whether a majority is missing in every voter set that could be in force.
+    fn lacks_majority(&self) -> bool {
+        let running = self.count(|one| one.is_running() && one.vote != Vote::No);
+        running <= self.count(|one| !one.is_running() && one.vote == Vote::Yes)
+    }
+
+    fn count(&self, matches: impl Fn(&Machine) -> bool) -> usize {
+        self.machines.iter().filter(|machine| matches(machine)).count()
+    }
+
+    /// Returns the indexes of the matching machines, in random order.
+    fn shuffled(&mut self, matches: impl Fn(&Machine<'a>) -> bool) -> Vec<usize> {
+        let mut all: Vec<_> = (0..NODES).filter(|at| matches(&self.machines[*at])).collect();
+        for last in (1..all.len()).rev() {
+            all.swap(last, self.random.below(last + 1));
+        }
+        all
+    }
+
+    fn pick(&mut self, matches: impl Fn(&Machine<'a>) -> bool) -> Option<usize> {
+        self.shuffled(matches).pop()
+    }
+
+    /// Starts or resumes a machine, and unlocks it.
+    fn start(&mut self, at: usize) {
+        if !self.machines[at].is_running() {
+            self.journal.note(&format!("start {at}"));
+            self.machines[at].start(&self.unlock_keys);
+        }
+    }
+
+    fn start_all(&mut self) {
+        for at in self.shuffled(|_| true) {
+            self.start(at);
+        }
+    }
+
+    fn describe(&self) -> String {
+        let machines = self.machines.iter().enumerate();
+        machines
+            .map(|(at, machine)| format!("--- {at}: {}\n", machine.describe()))
+            .collect::<Vec<_>>()
+            .concat()
+    }
+}
+
+impl Drop for Cluster<'_> {
+    fn drop(&mut self) {
+        println!("{}{} acknowledged writes", self.journal.summary(), self.writes.total());
+        if thread::panicking() {
+            let name = format!("coffer-operations-{}", tests::scratch::random_name());
+            let folder = std::env::temp_dir().join(name);
+            for (at, machine) in self.machines.iter_mut().enumerate() {
+                machine.preserve(&folder.join(at.to_string()));
+            }
+            println!("the logs and disks of all nodes are in {}", folder.display());
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! The operator's commands. The operator is hasty but follows the rules: a disk is destroyed only
+//! after a command has reported that the cluster no longer needs it.
+
+use std::time::Duration;
+
+use tests::Run;
+
+use super::Cluster;
+use super::machine::{Machine, Vote};
+
+/// A command that takes longer is interrupted. It usually waits for a node that is down.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough for a root rotation, which waits 30 s for a node that is down.
+const ROOT_ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    JoinManager,
+    JoinWorker,
+    Promote,
+    Demote,
+    /// Demotes a manager, and wipes its disk as soon as the command succeeds.
+    Retire,
+    Remove,
+    Leave,
+    ForceLeave,
+    Renew,
+    RotateRoot,
+    RotateCompromisedRoot,
+    RotateDataKey,
+    LockOn,
+    LockOff,
+    RotateUnlockKey,
+    Move,
+}
+
+impl Operation {
+    const WEIGHTS: [(Self, usize); 16] = [
+        (Self::JoinManager, 10),
+        (Self::JoinWorker, 8),
+        (Self::Promote, 14),
+        (Self::Demote, 8),
+        (Self::Retire, 2),
+        (Self::Remove, 2),
+        (Self::Leave, 2),
+        (Self::ForceLeave, 2),
+        (Self::Renew, 6),
+        (Self::RotateRoot, 4),
+        (Self::RotateCompromisedRoot, 1),
+        (Self::RotateDataKey, 4),
+        (Self::LockOn, 3),
+        (Self::LockOff, 3),
+        (Self::RotateUnlockKey, 2),
+        (Self::Move, 4),
+    ];
+
+    /// The changes that a manager is kept off for.
+    pub const CHANGES: [Self; 10] = [
+        Self::Promote,
+        Self::Demote,
+        Self::Demote,
+        Self::Renew,
+        Self::Renew,
+        Self::RotateRoot,
+        Self::RotateDataKey,
+        Self::RotateDataKey,
+        Self::LockOn,
+        Self::RotateUnlockKey,
+    ];
+}
+
+/// A command that is about to run.
+struct Plan {
+    operation: Operation,
+    /// The machine on which it is typed.
+    on: usize,
+    /// The machine that it is about.
+    target: usize,
+    line: String,
+}
+
+impl Cluster<'_> {
+    pub(super) fn run_random_command(&mut self, has_fault: bool) {
+        let weighted = Operation::WEIGHTS.iter().flat_map(|(one, weight)| vec![*one; *weight]);
+        let weighted: Vec<_> = weighted.collect();
+        let plan = loop {
+            if self.count(|one| one.is_running() && one.vote != Vote::No) == 0 {
+                self.start_all();
+            }
+            let operation = weighted[self.random.below(weighted.len())];
+            if let Some(plan) = self.plan(operation) {
+                break plan;
+            }
+        };
+        if plan.operation == Operation::Move {
+            return self.move_machine(plan.target);
+        }
+        let is_interrupted = self.random.below(8) == 0;
+        self.execute(&plan, |cluster| {
+            if has_fault || is_interrupted {
+                cluster.pause(400);
+            }
+            if has_fault && cluster.episode.is_leaving {
+                cluster.reset_connections(plan.target);
+            } else if has_fault {
+                cluster.inject_fault();
+            }
+            if is_interrupted { Duration::ZERO } else { TIMEOUT }
+        });
+    }
+
+    /// Runs an operation without faults, if it applies to any machine.
+    pub(super) fn run_to_completion(&mut self, operation: Operation) {
+        // The gate has no time to wait for a root rotation.
+        let is_slow = operation == Operation::RotateRoot && self.journal.total("command") > 50;
+        if let Some(plan) = self.plan(operation) {
+            self.execute(&plan, |_| if is_slow { ROOT_ROTATION_TIMEOUT } else { TIMEOUT });
+        }
+    }
+
+    /// Chooses the machines for an operation. Returns `None` if it does not apply now.
+    fn plan(&mut self, operation: Operation) -> Option<Plan> {
+        let manager = self.pick(|one| one.is_running() && one.vote != Vote::No)?;
+        let target = self.pick_target(operation)?;
+        let id = self.machines[target].id.clone().unwrap_or_default();
+        let (on, line) = match operation {
+            Operation::JoinManager => (target, self.join_line(manager, "manager")?),
+            Operation::JoinWorker => (target, self.join_line(manager, "worker")?),
+            Operation::Promote => (manager, format!("node promote {id}")),
+            Operation::Demote | Operation::Retire => (manager, format!("node demote {id}")),
+            Operation::Remove => (manager, format!("node rm --force {id}")),
+            Operation::Leave => (target, "swarm leave".to_owned()),
+            Operation::ForceLeave => (target, "swarm leave --force".to_owned()),
+            Operation::Renew => (manager, format!("node renew {id}")),
+            Operation::RotateRoot => (manager, "swarm ca --rotate".to_owned()),
+            Operation::RotateCompromisedRoot => {
+                (manager, "swarm ca --rotate --compromised".to_owned())
+            }
+            Operation::RotateDataKey => (manager, "swarm rotate-keys".to_owned()),
+            Operation::LockOn => (manager, "swarm update --autolock=true".to_owned()),
+            Operation::LockOff => (manager, "swarm update --autolock=false".to_owned()),
+            Operation::RotateUnlockKey => (manager, "swarm unlock-key --rotate".to_owned()),
+            Operation::Move => (target, String::new()),
+        };
+        Some(Plan { operation, on, target, line })
+    }
+
+    fn pick_target(&mut self, operation: Operation) -> Option<usize> {
+        let is_member = |one: &Machine| one.id.is_some();
+        let voters = self.count(|one| one.vote == Vote::Yes);
+        match operation {
+            Operation::JoinManager | Operation::JoinWorker => {
+                self.pick(|one| one.is_running() && one.id.is_none())
+            }
+            Operation::Promote => self.pick(|one| is_member(one) && one.vote != Vote::Yes),
+            Operation::Demote => self.pick(|one| is_member(one) && one.vote != Vote::No),
+            Operation::Retire => self.pick(|one| is_member(one) && one.vote == Vote::Yes),
+            Operation::Leave => self.pick(|one| is_member(one) && one.is_running()),
+            // Without another voter, or without a majority, this would destroy the cluster.
+            Operation::ForceLeave if voters < 2 || self.count(|one| !one.is_running()) > 0 => None,
+            Operation::ForceLeave => self.pick(|one| is_member(one) && one.vote == Vote::Yes),
+            // Nodes need --manager-addr once all the managers that they know have moved.
+            Operation::Move if self.episode.has_moved => None,
+            Operation::Move => self.pick(|one| voters > 2 || one.vote == Vote::No),
+            Operation::Remove
+            | Operation::Renew
+            | Operation::RotateRoot
+            | Operation::RotateCompromisedRoot
+            | Operation::RotateDataKey
+            | Operation::LockOn
+            | Operation::LockOff
+            | Operation::RotateUnlockKey => self.pick(is_member),
+        }
+    }
+
+    fn join_line(&self, manager: usize, role: &str) -> Option<String> {
+        let manager = &self.machines[manager];
+        let run = manager.spawn(&["swarm", "join-token", "-q", role]).finish(TIMEOUT);
+        let token = Some(run.stdout.trim()).filter(|_| run.code == Some(0))?;
+        Some(format!("swarm join --token {token} {}", manager.address))
+    }
+
+    /// Runs a command. `meanwhile` runs beside it, and returns how much longer to wait for it.
+    fn execute(&mut self, plan: &Plan, meanwhile: impl FnOnce(&mut Self) -> Duration) {
+        let Plan { operation, on, target, .. } = *plan;
+        if operation == Operation::ForceLeave {
+            self.check_majority_serves();
+        }
+        let vote = self.machines[target].vote;
+        self.assume_any_outcome(plan);
+        self.journal.note(&format!("command on {on}: {operation:?} ({target})"));
+        let call = self.machines[on].spawn(&plan.line.split(' ').collect::<Vec<_>>());
+        let timeout = meanwhile(self);
+        let run = call.finish(timeout);
+        let outcome = match run.code {
+            Some(0) => "succeeded",
+            Some(_) => "failed",
+            None => "interrupted",
+        };
+        self.journal.count("command", &format!("{operation:?} {outcome}"));
+        let error = run.stderr.lines().last().unwrap_or_default();
+        self.journal.note(&format!("{operation:?} {outcome} {error}"));
+        let keys = run.stdout.split_whitespace().filter(|word| word.starts_with("SWMKEY-1-"));
+        self.unlock_keys.extend(keys.map(str::to_owned));
+        // An earlier command may still take effect after this one.
+        if run.code == Some(0) && vote != Vote::Unknown && !self.episode.has_compromised_root {
+            self.learn_from_success(plan, &run);
+        }
+    }
+
+    /// Forgets whatever the command could change.
+    fn assume_any_outcome(&mut self, plan: &Plan) {
+        let machine = &mut self.machines[plan.target];
+        match plan.operation {
+            Operation::JoinManager | Operation::Promote | Operation::Demote | Operation::Retire => {
+                machine.vote = Vote::Unknown;
+            }
+            Operation::Leave if machine.vote != Vote::Yes => machine.id = None,
+            Operation::ForceLeave => {
+                (machine.id, machine.vote) = (None, Vote::Unknown);
+                self.episode.is_leaving = true;
+            }
+            // It demotes the managers that are down.
+            Operation::RotateCompromisedRoot => {
+                self.episode.has_compromised_root = true;
+                let voters = self.machines.iter_mut().filter(|one| one.vote == Vote::Yes);
+                voters.for_each(|one| one.vote = Vote::Unknown);
+            }
+            _ => {}
+        }
+    }
+
+    fn learn_from_success(&mut self, plan: &Plan, run: &Run) {
+        let machine = &mut self.machines[plan.target];
+        match plan.operation {
+            Operation::JoinManager | Operation::JoinWorker if run.stdout.contains("joined a") => {
+                let status = machine.is_running().then(|| machine.status()).flatten();
+                let id = status.map(|status| tests::cluster::text(&status, "NodeID"));
+                machine.id = id.filter(|id| !id.is_empty());
+            }
+            Operation::Promote => machine.vote = Vote::Yes,
+            Operation::Demote => machine.vote = Vote::No,
+            Operation::Retire => {
+                machine.vote = Vote::No;
+                machine.wipe();
+                self.journal.note(&format!("wipe {}", plan.target));
+                self.start(plan.target);
+            }
+            _ => {}
+        }
+    }
+
+    fn move_machine(&mut self, at: usize) {
+        self.episode.has_moved = true;
+        self.machines[at].terminate();
+        self.machines[at].address = tests::node::own_address();
+        self.journal.count("command", "Move succeeded");
+        self.journal.note(&format!("command: move {at} to {}", self.machines[at].address));
+        self.start(at);
+    }
+}

@@ -1,0 +1,101 @@
+//! The faults of a run. None of them damages a disk, so the cluster must survive them all.
+
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::Cluster;
+use super::commands::Operation;
+use super::machine::{Machine, Vote};
+
+impl Cluster<'_> {
+    pub(super) fn inject_fault(&mut self) {
+        self.machines.iter_mut().for_each(Machine::assert_not_exited);
+        let manager = self.pick(|one| one.is_running() && one.vote != Vote::No);
+        let any = self.pick(Machine::is_running);
+        let Some(victim) = manager.filter(|_| self.random.toss()).or(any) else {
+            return self.start_all();
+        };
+        match self.random.below(20) {
+            0..5 => {
+                self.record_fault("kill -9", victim);
+                self.machines[victim].kill();
+            }
+            5..8 => {
+                self.record_fault("SIGTERM", victim);
+                self.machines[victim].terminate();
+            }
+            8..11 => {
+                self.record_fault("SIGSTOP", victim);
+                self.machines[victim].freeze();
+                self.pause(1_500);
+            }
+            11..16 => self.reset_connections(victim),
+            16..18 => {
+                self.kill_all(victim);
+                self.start_all();
+            }
+            _ => return self.lose_majority(victim),
+        }
+        // A third of the victims stay down until the run needs them.
+        if self.random.below(3) > 0 || !self.has_majority() {
+            self.start(victim);
+        }
+    }
+
+    pub(super) fn reset_connections(&mut self, victim: usize) {
+        self.record_fault("connection reset", victim);
+        self.machines[victim].reset_connections();
+    }
+
+    /// Keeps a manager off through a change and an outage, and then starts it first.
+    pub(super) fn keep_one_off_through_a_change(&mut self) {
+        if self.count(|one| one.vote == Vote::Yes) < 3 {
+            return;
+        }
+        let victim = self.pick(|one| one.vote == Vote::Yes).unwrap();
+        self.record_fault("off through a change", victim);
+        self.machines[victim].kill();
+        self.check_majority_serves();
+        for _ in 0..=self.random.below(2) {
+            let operation = Operation::CHANGES[self.random.below(Operation::CHANGES.len())];
+            self.run_to_completion(operation);
+        }
+        self.kill_all(victim);
+        self.start(victim);
+        self.pause(1_000);
+        self.check_majority_serves();
+    }
+
+    /// Sleeps for a random time below `millis_max`, favoring short times.
+    pub(super) fn pause(&mut self, millis_max: usize) {
+        let millis = self.random.below(millis_max) >> self.random.below(4);
+        thread::sleep(Duration::from_millis(millis.try_into().unwrap()));
+    }
+
+    fn kill_all(&mut self, victim: usize) {
+        self.record_fault("kill everything", victim);
+        self.machines.iter().for_each(|machine| machine.signal(Signal::KILL));
+        self.machines.iter_mut().for_each(Machine::kill);
+    }
+
+    /// Kills managers other than `survivor` until no majority is left, and checks `status`.
+    fn lose_majority(&mut self, survivor: usize) {
+        self.record_fault("majority lost", survivor);
+        let managers = self.shuffled(|one| one.is_running() && one.vote != Vote::No);
+        for at in managers.into_iter().filter(|at| *at != survivor) {
+            if !self.lacks_majority() {
+                self.journal.note(&format!("kill {at}"));
+                self.machines[at].kill();
+            }
+        }
+        self.check_status_without_majority();
+        self.check_majority_serves();
+    }
+
+    fn record_fault(&mut self, name: &str, victim: usize) {
+        self.journal.count("fault", name);
+        self.journal.note(&format!("fault: {name} ({victim})"));
+    }
+}

@@ -1,0 +1,58 @@
+//! Prints each step of a run, and counts the steps for the summary.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+pub struct Journal {
+    seed: u64,
+    start: Instant,
+    /// Counts by category ("command", "fault", ...) and name.
+    counts: BTreeMap<(&'static str, String), usize>,
+    durations: BTreeMap<&'static str, Vec<Duration>>,
+}
+
+impl Journal {
+    pub fn new(seed: u64) -> Self {
+        Self { seed, start: Instant::now(), counts: BTreeMap::new(), durations: BTreeMap::new() }
+    }
+
+    /// Prints a line with the time of day in UTC, as the daemons' logs show it.
+    pub fn note(&self, text: &str) {
+        let millis = vault::os::clock::now().nanos() / 1_000_000;
+        let (secs, millis) = (millis / 1_000, millis % 1_000);
+        let (hour, minute, second) = (secs / 3_600 % 24, secs / 60 % 60, secs % 60);
+        let done = (self.total("command"), self.total("fault"));
+        println!("{hour:02}:{minute:02}:{second:02}.{millis:03} {done:?} {text}");
+    }
+
+    pub fn count(&mut self, category: &'static str, name: &str) {
+        *self.counts.entry((category, name.to_owned())).or_default() += 1;
+    }
+
+    pub fn measure(&mut self, what: &'static str, duration: Duration) {
+        self.note(&format!("{what} after {duration:.1?}"));
+        self.durations.entry(what).or_default().push(duration);
+    }
+
+    pub fn total(&self, category: &str) -> usize {
+        self.counts.iter().filter(|((own, _), _)| *own == category).map(|(_, count)| count).sum()
+    }
+
+    pub fn summary(&self) -> String {
+        let (commands, faults) = (self.total("command"), self.total("fault"));
+        let (seed, secs) = (self.seed, self.start.elapsed().as_secs());
+        let mut lines =
+            vec![format!("seed {seed}: {commands} commands, {faults} faults, {secs} s")];
+        for ((category, name), count) in &self.counts {
+            lines.push(format!("{count:>6} {category}: {name}"));
+        }
+        for (what, durations) in &self.durations {
+            let mut sorted = durations.clone();
+            sorted.sort_unstable();
+            let count = sorted.len();
+            let (median, longest) = (sorted[count / 2], sorted[count - 1]);
+            lines.push(format!("{count:>6} {what}: median {median:.1?}, longest {longest:.1?}"));
+        }
+        lines.join("\n") + "\n"
+    }
+}

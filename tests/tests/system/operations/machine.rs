@@ -1,0 +1,201 @@
+//! One machine of a run: its daemon, the commands typed on it, and what its operator knows.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::net::{AddressFamily, Shutdown, getpeername, shutdown};
+use rustix::process::{
+    Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open,
+};
+use serde_json::Value;
+use tests::{Daemon, Node, Run};
+use vault::storage::diskkey::{self, DiskKey};
+use vault_core::unlock::UnlockKey;
+
+const WORKER_THREADS: &str = "8";
+
+/// Whether a node is a voter, judging by the results of commands alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Vote {
+    Yes,
+    No,
+    /// A command that could change it has not succeeded, and may still take effect.
+    Unknown,
+}
+
+pub struct Machine<'a> {
+    pub node: &'a Node,
+    pub address: String,
+    /// The node's ID, unless it is in no cluster or may have left.
+    pub id: Option<String>,
+    pub vote: Vote,
+    daemon: Option<Daemon<'a>>,
+    is_frozen: bool,
+}
+
+/// A running `coffer` command.
+pub struct Call(Child);
+
+impl<'a> Machine<'a> {
+    pub fn new(node: &'a Node) -> Self {
+        let address = node.address().unwrap().to_owned();
+        Self { node, address, id: None, vote: Vote::Unknown, daemon: None, is_frozen: false }
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.daemon.is_some() && !self.is_frozen
+    }
+
+    /// Starts or resumes the daemon. A locked disk must open with a key that a command printed.
+    pub fn start(&mut self, unlock_keys: &[String]) {
+        self.resume();
+        if self.daemon.is_some() {
+            return;
+        }
+        let mut command = self.node.cofferd_moved_to(&self.address);
+        command.env("TOKIO_WORKER_THREADS", WORKER_THREADS);
+        self.daemon = Some(Daemon::start(self.node, command));
+        let Some(file) = self.locked_disk_key() else { return };
+        let key = unlock_keys.iter().rev().find(|key| {
+            UnlockKey::parse(key).is_ok_and(|key| DiskKey::parse_locked(&file, &key).is_ok())
+        });
+        let key = key.expect("the disk is locked under a key that no command printed");
+        self.node.coffer_reading(&["swarm", "unlock"], format!("{key}\n").as_bytes()).succeeded();
+    }
+
+    /// Returns the file of the disk key, if autolock protects it.
+    pub fn locked_disk_key(&self) -> Option<Vec<u8>> {
+        let file = fs::read(self.node.state_dir().join("cluster").join(diskkey::NAME)).ok()?;
+        DiskKey::lock_version(&file).unwrap().map(|_| file)
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        if let Some(daemon) = &self.daemon {
+            daemon.signal(signal);
+        }
+    }
+
+    pub fn freeze(&mut self) {
+        self.signal(Signal::STOP);
+        self.is_frozen = true;
+    }
+
+    fn resume(&mut self) {
+        self.signal(Signal::CONT);
+        self.is_frozen = false;
+    }
+
+    pub fn kill(&mut self) {
+        if let Some(daemon) = self.daemon.take() {
+            daemon.kill();
+        }
+    }
+
+    pub fn terminate(&mut self) {
+        self.resume();
+        if let Some(daemon) = self.daemon.take() {
+            let status = daemon.end_by(Signal::TERM).status;
+            assert!(status.success(), "{} after SIGTERM: {status}", self.address);
+        }
+    }
+
+    /// Destroys the disk, as when a machine is replaced.
+    pub fn wipe(&mut self) {
+        self.kill();
+        fs::remove_dir_all(self.node.state_dir()).unwrap();
+        self.id = None;
+    }
+
+    /// Shuts down all of the daemon's TCP connections, through copies of its descriptors.
+    pub fn reset_connections(&self) {
+        let Some(pid) = self.daemon.as_ref().map(Daemon::pid) else { return };
+        let process = Pid::from_raw(pid.try_into().unwrap()).unwrap();
+        let process = pidfd_open(process, PidfdFlags::empty()).unwrap();
+        let entries = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
+        let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        for number in numbers {
+            let Ok(copy) = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) else {
+                continue;
+            };
+            let peer = getpeername(&copy).ok().flatten();
+            if peer.is_some_and(|peer| peer.address_family() == AddressFamily::INET) {
+                shutdown(&copy, Shutdown::Both).ok();
+            }
+        }
+    }
+
+    pub fn assert_not_exited(&mut self) {
+        let has_exited = self.daemon.as_mut().is_some_and(Daemon::has_ended);
+        assert!(!has_exited, "the daemon at {} exited by itself", self.address);
+    }
+
+    pub fn assert_no_panic(&self) {
+        let log = fs::read_to_string(self.node.scratch().path("cofferd.err")).unwrap();
+        let panic = log.lines().find(|line| line.contains("panicked"));
+        assert_eq!(panic, None, "in the log of {}", self.address);
+    }
+
+    pub fn spawn(&self, args: &[&str]) -> Call {
+        let mut command = self.node.coffer_command(args);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        Call(command.spawn().unwrap())
+    }
+
+    /// Returns the output of `coffer status`, if the node is in a cluster.
+    pub fn status(&self) -> Option<Value> {
+        tests::cluster::status(self.node)
+    }
+
+    pub fn describe(&self) -> String {
+        let status = if self.is_running() {
+            let run = self.spawn(&["status"]).finish(Duration::from_secs(10));
+            run.stdout + &run.stderr
+        } else {
+            "not running".to_owned()
+        };
+        format!("{:?} at {}, voter: {:?}\n{status}", self.id, self.address, self.vote)
+    }
+
+    /// Stops the daemon and copies its log and its disk, for debugging a failed run.
+    pub fn preserve(&mut self, folder: &Path) {
+        self.kill();
+        fs::create_dir_all(folder).ok();
+        let files = [self.node.scratch().path("cofferd.err"), self.node.state_dir()];
+        Command::new("cp").arg("-a").args(files).arg(folder).status().ok();
+    }
+}
+
+impl Call {
+    /// Waits for the command, and interrupts it like Ctrl-C after `timeout`. An interrupted
+    /// command has no exit code.
+    pub fn finish(mut self, timeout: Duration) -> Run {
+        let has_exited = self.exits_within(timeout);
+        if !has_exited {
+            kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
+            // The children of a background job inherit that SIGINT is ignored.
+            if !self.exits_within(Duration::from_millis(300)) {
+                self.0.kill().unwrap();
+            }
+        }
+        let output = self.0.wait_with_output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let code = output.status.code().filter(|_| has_exited);
+        let run = Run { code, stdout: text(&output.stdout), stderr: text(&output.stderr) };
+        assert!(!run.stderr.contains("panicked"), "{run:?}");
+        run
+    }
+
+    fn exits_within(&mut self, timeout: Duration) -> bool {
+        let start = Instant::now();
+        while self.0.try_wait().unwrap().is_none() {
+            if start.elapsed() >= timeout {
+                return false;
+            }
+            thread::sleep(Duration::from_millis(5));
+        }
+        true
+    }
+}

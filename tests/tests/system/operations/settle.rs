@@ -1,0 +1,219 @@
+//! Waits until every node has the role in its record and nothing is pending.
+//!
+//! The operator helps only where the documentation says so: by removing the records of nodes that
+//! are gone, and by resetting nodes that were removed or cannot find the managers any more.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tests::cluster::text;
+use tests::wait::PATIENCE;
+
+use super::machine::{Machine, Vote};
+use super::{Cluster, Episode, NODES};
+
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long a node must be unhealthy without a break before the operator may reset it.
+const RESET_AFTER: Duration = Duration::from_secs(15);
+/// Warnings that last until an operator acts. Any other warning must go away by itself.
+const LASTING_WARNINGS: [&str; 4] = [
+    "two managers are no safer",
+    "former manager",
+    "no backups are scheduled",
+    "unlock key is pending",
+];
+
+/// The cluster as its leader reports it.
+struct Survey {
+    leader: usize,
+    /// The output of `coffer status` on each machine that is in a cluster.
+    statuses: Vec<Option<Value>>,
+    records: Vec<Value>,
+}
+
+impl Survey {
+    fn record(&self, id: &str) -> Option<&Value> {
+        self.records.iter().find(|record| record["ID"] == id)
+    }
+
+    /// Returns the members of Raft, learners included.
+    fn members(&self) -> &[Value] {
+        self.statuses[self.leader].as_ref().map_or(&[], |status| list(status, "Managers"))
+    }
+
+    fn voter(&self, id: &str) -> Option<&Value> {
+        self.members().iter().find(|member| member["NodeID"] == id && member["Voter"] == true)
+    }
+
+    fn id_of(&self, at: usize) -> Option<String> {
+        self.statuses[at].as_ref().map(|status| text(status, "NodeID"))
+    }
+}
+
+impl Cluster<'_> {
+    /// Starts every machine, waits until the cluster has settled, and checks its state.
+    pub(super) fn settle(&mut self) {
+        self.start_all();
+        self.check_majority_serves();
+        let start = Instant::now();
+        let mut healthy_at = [start; NODES];
+        let survey = loop {
+            self.machines.iter_mut().for_each(Machine::assert_not_exited);
+            match self.try_settle(&mut healthy_at) {
+                Ok(survey) => break survey,
+                Err(why) => {
+                    assert!(start.elapsed() < PATIENCE, "unsettled: {why}\n{}", self.describe());
+                }
+            }
+            thread::sleep(PAUSE);
+        };
+        self.journal.measure("settled", start.elapsed());
+        self.episode = Episode::default();
+        for (at, machine) in self.machines.iter_mut().enumerate() {
+            machine.assert_no_panic();
+            machine.id = survey.id_of(at);
+            let voter = machine.id.as_ref().filter(|id| survey.voter(id).is_some());
+            let vote = if voter.is_some() { Vote::Yes } else { Vote::No };
+            let promised = std::mem::replace(&mut machine.vote, vote);
+            assert!([vote, Vote::Unknown].contains(&promised), "{at} must vote: {promised:?}");
+            self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
+        }
+        let roles: Vec<_> = self.machines.iter().map(|one| (&one.id, one.vote)).collect();
+        self.journal.note(&format!("leader {}, nodes {roles:?}", survey.leader));
+        let managers = self.machines.iter().filter(|one| one.vote == Vote::Yes);
+        self.writes.check(&managers.map(|one| one.node).collect::<Vec<_>>());
+    }
+
+    fn try_settle(&mut self, healthy_at: &mut [Instant; NODES]) -> Result<Survey, String> {
+        let survey = self.survey().ok_or("no leader answers")?;
+        for (status, healthy_at) in survey.statuses.iter().zip(&mut *healthy_at) {
+            if status.as_ref().is_some_and(|status| status["Healthy"] == true) {
+                *healthy_at = Instant::now();
+            }
+        }
+        let has_removed = self.remove_orphaned_records(&survey);
+        if self.reset_stranded_nodes(&survey, healthy_at) || has_removed {
+            return Err("the operator is still cleaning up".to_owned());
+        }
+        for at in 0..NODES {
+            self.check_node(&survey, at).map_err(|why| format!("node {at}: {why}"))?;
+        }
+        let is_voter = |member: &Value| member["Voter"] == true;
+        require(survey.members().iter().all(is_voter), "a learner is left")?;
+        let rotation = self.machines[survey.leader].node.coffer(&["swarm", "ca", "--status"]);
+        require(rotation.stderr.contains("no rotation"), &format!("{rotation:?}"))?;
+        Ok(survey)
+    }
+
+    fn survey(&self) -> Option<Survey> {
+        let statuses: Vec<_> = self.machines.iter().map(Machine::status).collect();
+        let leader = statuses.iter().position(|status| {
+            let leads = |own: &&Value| own["NodeID"] == own["LeaderID"] && own["NodeID"] != "";
+            status.as_ref().filter(leads).is_some()
+        })?;
+        let query = |args: &[&str]| {
+            let run = self.machines[leader].spawn(args).finish(Duration::from_secs(5));
+            (run.code == Some(0)).then_some(run.stdout)
+        };
+        let ids = query(&["node", "ls", "-q"])?;
+        let inspect: Vec<_> = ["node", "inspect"].into_iter().chain(ids.lines()).collect();
+        let records = serde_json::from_str(&query(&inspect)?).ok()?;
+        Some(Survey { leader, statuses, records })
+    }
+
+    /// Removes the records of nodes that left, were wiped, or never finished joining.
+    fn remove_orphaned_records(&mut self, survey: &Survey) -> bool {
+        let is_orphan = |id: &String| {
+            let owns =
+                |at: usize| survey.id_of(at).as_ref().or(self.machines[at].id.as_ref()) == Some(id);
+            !(0..NODES).any(owns)
+        };
+        let ids = survey.records.iter().map(|record| text(record, "ID"));
+        let orphans: Vec<_> = ids.filter(is_orphan).collect();
+        for id in &orphans {
+            self.journal.note(&format!("remove the record of {id}"));
+            let leader = self.machines[survey.leader].node;
+            leader.coffer(&["node", "demote", id]);
+            if leader.coffer(&["node", "rm", "--force", id]).code == Some(0) {
+                self.journal.count("cleanup", "record removed");
+            }
+        }
+        !orphans.is_empty()
+    }
+
+    fn reset_stranded_nodes(&mut self, survey: &Survey, healthy_at: &[Instant; NODES]) -> bool {
+        let mut has_reset = false;
+        for (at, since) in healthy_at.iter().enumerate() {
+            let Some(reason) = self.reason_to_reset(survey, at, *since) else { continue };
+            self.journal.note(&format!("reset {at}: {reason}"));
+            self.machines[at].id = None;
+            if self.machines[at].node.coffer(&["swarm", "leave", "--force"]).code == Some(0) {
+                self.journal.count("cleanup", reason);
+            }
+            has_reset = true;
+        }
+        has_reset
+    }
+
+    /// Returns the documented reason, if there is one, for which a node must leave and rejoin.
+    fn reason_to_reset(&self, survey: &Survey, at: usize, since: Instant) -> Option<&'static str> {
+        let (status, id) = (survey.statuses[at].as_ref()?, survey.id_of(at)?);
+        if survey.voter(&id).is_some() {
+            return None;
+        }
+        if survey.record(&id).is_none() {
+            return Some("left after its removal");
+        }
+        if since.elapsed() < RESET_AFTER {
+            return None;
+        }
+        let is_unchanged = |(id, address): &&(String, String)| {
+            survey.voter(id).is_some_and(|voter| voter["Addr"] == *address)
+        };
+        let known = &self.episode.managers;
+        let unchanged = known.iter().filter(is_unchanged).count();
+        if list(status, "Warnings").iter().any(|one| text(one, "Cure").contains("swarm leave")) {
+            Some("left as its status advised")
+        } else if self.episode.has_compromised_root {
+            Some("left after missing a compromised rotation")
+        } else if !known.is_empty() && unchanged * 2 <= known.len() {
+            Some("left after most managers it knew had changed")
+        } else {
+            None
+        }
+    }
+
+    fn check_node(&self, survey: &Survey, at: usize) -> Result<(), String> {
+        let machine = &self.machines[at];
+        let Some(status) = &survey.statuses[at] else {
+            return require(machine.id.is_none(), "it is in no cluster, but never left");
+        };
+        let id = text(status, "NodeID");
+        let record = survey.record(&id).ok_or("it has no record")?;
+        require(status["Healthy"] == true, "it is not healthy")?;
+        require(record["Status"]["State"] == "ready", "it is not listed as ready")?;
+        require(record["RenewalPending"] != true, "it has not renewed its certificate")?;
+        for warning in list(status, "Warnings").iter().map(|warning| text(warning, "Text")) {
+            require(LASTING_WARNINGS.iter().any(|part| warning.contains(part)), &warning)?;
+        }
+        let is_worker = status["SessionThrough"].is_string();
+        if record["Spec"]["Role"] == "worker" {
+            require(survey.voter(&id).is_none(), "it is demoted, but votes")?;
+            return require(is_worker, "it is demoted, but runs as a manager");
+        }
+        require(!is_worker, "it is promoted, but runs as a worker")?;
+        let voter = survey.voter(&id).ok_or("it is promoted, but does not vote")?;
+        require(voter["Addr"] == machine.address, "the leader has its old address")?;
+        let is_locked = machine.locked_disk_key().is_some();
+        require(status["Autolock"] == is_locked, "its disk does not follow autolock")
+    }
+}
+
+fn list<'a>(status: &'a Value, field: &str) -> &'a [Value] {
+    status[field].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn require(condition: bool, otherwise: &str) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(otherwise.to_owned()) }
+}

@@ -1,0 +1,96 @@
+//! Clients that write throughout a run, one for each node, and the check that no write is lost.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use tests::messages::{
+    CreateValuesRequest, InspectValueRequest, InspectValueResponse, NewValue, ValueSpec,
+};
+use tests::scratch::random_name;
+use tests::wire::field;
+use tests::{Node, Wire, wait_for};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(400);
+/// Older writes are deleted once they have been checked, so that rotations stay fast.
+const KEPT: usize = 60;
+
+/// Acknowledged writes. Each is a config whose value is its name.
+#[derive(Default)]
+pub struct Writes {
+    /// The name of each write that was not deleted, and when it was sent.
+    acknowledged: Mutex<Vec<(String, Instant)>>,
+    /// Writes that were checked, and that the clients delete as they go.
+    obsolete: Mutex<Vec<String>>,
+    total: AtomicUsize,
+}
+
+impl Writes {
+    pub fn keep_writing(&self, node: &Node, is_over: &AtomicBool) {
+        let wire = Wire::lazy(node);
+        while !is_over.load(Ordering::Relaxed) {
+            let (name, sent) = (random_name(), Instant::now());
+            let spec = Some(ValueSpec { name: name.clone() });
+            let value = NewValue { spec, value: name.clone().into_bytes(), version_limit: 1 };
+            let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
+            let path = "/coffer.v1.Configs/Create";
+            if matches!(wire.call_within(TIMEOUT, path, request.encode_to_vec()), Some(Ok(_))) {
+                self.acknowledged.lock().unwrap().push((name, sent));
+                self.total.fetch_add(1, Ordering::Relaxed);
+                let obsolete = self.obsolete.lock().unwrap().pop();
+                if let Some(name) = obsolete {
+                    let request = field(1, name.as_bytes());
+                    wire.call_within(TIMEOUT, "/coffer.v1.Configs/Remove", request);
+                }
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Returns whether a write that was sent after `start` has been acknowledged.
+    pub fn has_succeeded_since(&self, start: Instant) -> bool {
+        self.acknowledged.lock().unwrap().iter().any(|(_, sent)| *sent > start)
+    }
+
+    pub fn total(&self) -> usize {
+        self.total.load(Ordering::Relaxed)
+    }
+
+    /// Asserts that every manager lists every write and can decrypt the oldest and the newest.
+    pub fn check(&self, managers: &[&Node]) {
+        let names: Vec<_> =
+            self.acknowledged.lock().unwrap().iter().map(|(name, _)| name.clone()).collect();
+        for manager in managers {
+            let listed = wait_for("a manager lists the configs", || {
+                let run = manager.coffer(&["config", "ls", "--format", "{{.Name}}"]);
+                (run.code == Some(0)).then_some(run.stdout)
+            });
+            let listed: BTreeSet<_> = listed.lines().collect();
+            let lost: Vec<_> =
+                names.iter().filter(|name| !listed.contains(name.as_str())).collect();
+            assert!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
+            for name in names.first().into_iter().chain(names.last()) {
+                assert_eq!(read(manager, name), name.as_bytes());
+            }
+        }
+        // The very first write stays, so that one value goes through every rotation.
+        let old = names.get(1..names.len().saturating_sub(KEPT)).unwrap_or_default();
+        if !old.is_empty() {
+            self.acknowledged.lock().unwrap().drain(1..=old.len());
+            self.obsolete.lock().unwrap().extend_from_slice(old);
+        }
+    }
+}
+
+fn read(manager: &Node, name: &str) -> Vec<u8> {
+    let wire = Wire::lazy(manager);
+    let request = InspectValueRequest { reference: name.to_owned() }.encode_to_vec();
+    wait_for("a manager decrypts a config", || {
+        let response = wire.call("/coffer.v1.Configs/Inspect", request.clone()).ok()?;
+        Some(InspectValueResponse::decode(&response[..]).ok()?.value?.data)
+    })
+}
