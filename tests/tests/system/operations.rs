@@ -14,6 +14,7 @@ mod machine;
 mod settle;
 mod writers;
 
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -63,8 +64,8 @@ struct Cluster<'a> {
     writes: &'a Writes,
     random: Chance,
     journal: Journal,
-    /// Every unlock key that a command has printed.
-    unlock_keys: Vec<String>,
+    /// Collects the output of autolock commands. A restart may need a key before they exit.
+    printed_keys: PathBuf,
     episode: Episode,
 }
 
@@ -87,7 +88,7 @@ impl<'a> Cluster<'a> {
             writes,
             random: Chance::new(seed),
             journal: Journal::new(seed),
-            unlock_keys: Vec::new(),
+            printed_keys: nodes[0].scratch().file("printed-keys", b""),
             episode: Episode::default(),
         };
         cluster.start_all();
@@ -200,7 +201,7 @@ impl<'a> Cluster<'a> {
     fn start(&mut self, at: usize) {
         if !self.machines[at].is_running() {
             self.journal.note(&format!("start {at}"));
-            self.machines[at].start(&self.unlock_keys);
+            self.machines[at].start(&self.printed_keys);
         }
     }
 

@@ -1,6 +1,8 @@
 //! The operator's commands. The operator is hasty but follows the rules: a disk is destroyed only
 //! after a command has reported that the cluster no longer needs it.
 
+use std::fs::File;
+use std::process::Stdio;
 use std::time::Duration;
 
 use tests::Run;
@@ -189,7 +191,12 @@ impl Cluster<'_> {
         let vote = self.machines[target].vote;
         self.assume_any_outcome(plan);
         self.journal.note(&format!("command on {on}: {operation:?} ({target})"));
-        let call = self.machines[on].spawn(&plan.line.split(' ').collect::<Vec<_>>());
+        let stdout = if matches!(operation, Operation::LockOn | Operation::RotateUnlockKey) {
+            File::options().append(true).open(&self.printed_keys).unwrap().into()
+        } else {
+            Stdio::piped()
+        };
+        let call = self.machines[on].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
         let timeout = meanwhile(self);
         let run = call.finish(timeout);
         let outcome = match run.code {
@@ -200,8 +207,6 @@ impl Cluster<'_> {
         self.journal.count("command", &format!("{operation:?} {outcome}"));
         let error = run.stderr.lines().last().unwrap_or_default();
         self.journal.note(&format!("{operation:?} {outcome} {error}"));
-        let keys = run.stdout.split_whitespace().filter(|word| word.starts_with("SWMKEY-1-"));
-        self.unlock_keys.extend(keys.map(str::to_owned));
         // An earlier command may still take effect after this one.
         if run.code == Some(0) && vote != Vote::Unknown && !self.episode.has_compromised_root {
             self.learn_from_success(plan, &run);

@@ -50,7 +50,7 @@ impl<'a> Machine<'a> {
     }
 
     /// Starts or resumes the daemon. A locked disk must open with a key that a command printed.
-    pub fn start(&mut self, unlock_keys: &[String]) {
+    pub fn start(&mut self, printed_keys: &Path) {
         self.resume();
         if self.daemon.is_some() {
             return;
@@ -59,7 +59,8 @@ impl<'a> Machine<'a> {
         command.env("TOKIO_WORKER_THREADS", WORKER_THREADS);
         self.daemon = Some(Daemon::start(self.node, command));
         let Some(file) = self.locked_disk_key() else { return };
-        let key = unlock_keys.iter().rev().find(|key| {
+        let printed = fs::read_to_string(printed_keys).unwrap();
+        let key = printed.split_whitespace().rev().find(|key| {
             UnlockKey::parse(key).is_ok_and(|key| DiskKey::parse_locked(&file, &key).is_ok())
         });
         let key = key.expect("the disk is locked under a key that no command printed");
@@ -139,8 +140,12 @@ impl<'a> Machine<'a> {
     }
 
     pub fn spawn(&self, args: &[&str]) -> Call {
+        self.spawn_into(args, Stdio::piped())
+    }
+
+    pub fn spawn_into(&self, args: &[&str], stdout: Stdio) -> Call {
         let mut command = self.node.coffer_command(args);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped());
         Call(command.spawn().unwrap())
     }
 
