@@ -56,11 +56,11 @@ pub async fn work(node: usize) {
             continue;
         }
         let Some(client) = Client::of(node) else { continue };
-        // A call that waits for a lost connection must not keep the next one from being made.
-        let call = tokio::spawn(async move {
-            if once_in(3) { client.write(any_key()).await } else { client.read(any_key()).await }
-        });
-        timeout(Duration::from_millis(PAUSE_MS), call).await.ok();
+        if once_in(3) {
+            client.write(any_key()).await;
+        } else {
+            client.read(any_key()).await;
+        }
     }
 }
 

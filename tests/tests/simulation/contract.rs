@@ -11,7 +11,7 @@ use crate::{clients, node, task};
 
 /// The contract's 10 s, and half a second to transfer a small log or snapshot.
 const WRITE_WITHIN_MS: u64 = 10_500;
-/// The time between two attempts to write through each manager.
+/// The time between two attempts to write. The managers take turns.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// The longest pause between two starts, in milliseconds. Longer than any wait of a starting
 /// manager for its peers.
@@ -91,8 +91,12 @@ fn takes_write(world: &mut World<'_>) -> bool {
         let calls = &lock(&stage().calls)[known..];
         calls.iter().any(|call| call.start > since && call.is_write() && call.answer().is_some())
     };
+    let mut turn = 0;
     while now_ms() < connected_ms + WRITE_WITHIN_MS {
-        for node in stage().managers() {
+        // One at a time: the search for a linearization is exponential in concurrent writes.
+        let managers = stage().managers();
+        turn += 1;
+        if let Some(&node) = managers.get(turn % managers.len().max(1)) {
             task::spawn(node, |_| clients::write_once(node)).ok();
         }
         if world.until(PROBE_EVERY, is_written) {

@@ -92,6 +92,11 @@ impl Operator {
         // Now and then a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
         let (shell, notes) = (Shell::hasty(by), self.notes.clone());
+        let is_off = |node: usize| stage().spots[node].stays_down.load(Ordering::Relaxed);
+        if stage().nodes().any(is_off) && once_in(3) {
+            // A manager that is off should miss new keys.
+            return Some(Box::pin(shell.renew(manager)));
+        }
         Some(match below(30) {
             0..5 => {
                 let is_empty = |node: &usize| lock(&stage().spots[*node].disk).cluster().is_none();

@@ -112,11 +112,17 @@ async fn repair(is_late: bool) -> Outcome {
         let is_member = standing.of_node(id.as_str()).is_some();
         let must_leave = match state.node(id) {
             None => standing.applied_index == standing.last_index,
-            Some(_) => is_late && !is_member && is_stranded(&daemon, &state),
+            Some(_) => is_late && !is_member && is_stranded(&daemon, &state, &standing),
         };
         if must_leave {
             return Shell::patient(node).leave(true).await;
         }
+    }
+    let alive = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
+    if alive().all(|record| record.desired_role() == Role::Worker) {
+        // Their successors are gone, so one demotion has to be canceled.
+        let kept = stage().manager(at).ok_or("no leader")?.node_id();
+        return Shell::patient(at).set_role(kept, Role::Manager).await;
     }
     // The machine has left, was wiped, or gave up joining.
     let gone = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
@@ -128,9 +134,9 @@ async fn repair(is_late: bool) -> Outcome {
 }
 
 /// Returns whether a node outside Raft has no way, by design, to learn who the managers are now.
-fn is_stranded(daemon: &Daemon, state: &State) -> bool {
+fn is_stranded(daemon: &Daemon, state: &State, leader: &Standing) -> bool {
     let is_current = |id: &str, addr: &str| {
-        state.managers().any(|manager| manager.id.as_str() == id && manager.addr == addr)
+        leader.of_node(id).is_some_and(|member| member.is_voter && member.addr == addr)
     };
     if let Some(worker) = daemon.worker() {
         // Every manager that it knew has moved or was replaced.
