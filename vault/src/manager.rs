@@ -279,7 +279,7 @@ impl Manager {
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
         tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
-        dialer.update(|peers| peers.offer(peer.joined));
+        dialer.update(|peers| peers.set_joined(peer.joined));
         let io = |file| move |source| ManagerError::Io { file, source };
         let (log_folder, snapshot_folder) = (
             folder.folder(LOG).map_err(io(LOG))?,

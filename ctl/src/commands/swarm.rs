@@ -185,8 +185,8 @@ fn typed_token() -> Result<String, Failure> {
 pub(crate) async fn leave(host: &Host, force: bool) -> Result<(), Failure> {
     if Client::connect(host).await?.leave(force).await? {
         out::error_line(
-            "The other managers were not notified and still count this one. On one of them, run \
-             'coffer node demote' and then 'coffer node rm' for it.",
+            "No other manager was notified. If the cluster has any, run 'coffer node demote' and \
+             then 'coffer node rm' for this node on one of them.",
         );
     }
     Ok(out::line("Node left the swarm.")?)

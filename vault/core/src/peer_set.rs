@@ -21,8 +21,12 @@ pub struct MemberList {
 pub struct PeerSet {
     /// The newest membership in the log, together with the last committed one.
     logged: MemberList,
-    /// A membership that a new manager was given. It applies until the log catches up with it.
-    offered: MemberList,
+    /// The membership in the join response. It applies until the log catches up with it.
+    joined: MemberList,
+    /// The memberships that peers offered to a manager without a vote, by author.
+    offers: BTreeMap<u64, MemberList>,
+    /// The known members, plus the members and keys of the offers that count.
+    members: Vec<ListedManager>,
     /// For each peer, the Raft IDs whose removal it reported.
     removals: BTreeMap<u64, BTreeSet<u64>>,
 }
@@ -36,25 +40,56 @@ impl PeerSet {
             .collect();
         newest.members.extend(only_committed);
         self.logged = newest;
+        self.merge_offers();
     }
 
-    /// Accepts a membership from a join response or a peer, unless a later one was offered before.
-    /// Only a manager without a vote needs this: voters always know each other.
-    pub fn offer(&mut self, list: MemberList) {
-        if self.offered.members.is_empty() || list.index > self.offered.index {
-            self.offered = list;
-        }
+    /// Sets the membership of the join response.
+    pub fn set_joined(&mut self, list: MemberList) {
+        self.joined = list;
+        self.merge_offers();
+    }
+
+    /// Records a peer's membership, so that a learner can follow a leader that it does not know
+    /// yet. Voters always know each other. The author may be a removed manager, so an offer only
+    /// adds keys, and only while its author is a known member that is not shunned.
+    pub fn offer(&mut self, author: u64, list: MemberList) {
+        self.offers.insert(author, list);
+        self.merge_offers();
     }
 
     /// Records the removals that a peer has applied, in place of its earlier report.
     pub fn report_removals(&mut self, peer: u64, removed: BTreeSet<u64>) {
         self.removals.insert(peer, removed);
+        self.merge_offers();
     }
 
     /// Returns all members, including this manager and shunned peers.
     pub fn members(&self) -> &[ListedManager] {
-        let is_ahead = self.logged.members.is_empty() || self.offered.index > self.logged.index;
-        if is_ahead { &self.offered.members } else { &self.logged.members }
+        &self.members
+    }
+
+    /// Returns the membership that rests on no peer's word. Only its members' reports count.
+    pub fn known(&self) -> &MemberList {
+        let is_ahead = self.logged.members.is_empty() || self.joined.index > self.logged.index;
+        if is_ahead { &self.joined } else { &self.logged }
+    }
+
+    fn is_known(&self, raft_id: u64) -> bool {
+        self.known().members.iter().any(|member| member.raft_id == raft_id)
+    }
+
+    fn merge_offers(&mut self) {
+        let MemberList { index, mut members } = self.known().clone();
+        let offers = self.offers.iter().filter(|(author, offer)| {
+            offer.index > index && self.is_known(**author) && !self.is_shunned(**author)
+        });
+        for offered in offers.flat_map(|(_, offer)| &offer.members) {
+            match members.iter_mut().find(|member| member.raft_id == offered.raft_id) {
+                Some(member) => member.keys.extend(&offered.keys),
+                None => members.push(offered.clone()),
+            }
+        }
+        self.members = members;
     }
 
     /// Returns the member that may use this key.
@@ -73,12 +108,11 @@ impl PeerSet {
 
     fn accusers(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let reports = self.removals.iter().filter(move |(_, removed)| removed.contains(&raft_id));
-        let is_member = |peer: &u64| self.members().iter().any(|one| one.raft_id == *peer);
-        reports.map(|(peer, _)| *peer).filter(is_member)
+        reports.map(|(peer, _)| *peer).filter(|peer| self.is_known(*peer))
     }
 }
 
-/// A reply to a probe, from a manager of this cluster.
+/// A reply to a probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProbeReply {
     pub addr: String,
@@ -91,19 +125,27 @@ pub struct ProbeReply {
     pub reports_removal: bool,
 }
 
+impl ProbeReply {
+    /// Drops every claim of a reply from an unknown key: anyone can answer at a manager's address.
+    #[must_use]
+    pub fn trusted_part(self) -> Self {
+        if self.peer.is_some() { self } else { Self { addr: self.addr, ..Self::default() } }
+    }
+}
+
 /// A report that the cluster continues without this manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exclusion {
-    /// The manager at this address belongs to a cluster that was forced or restored since.
+    /// The manager at this address belongs to a cluster that was forced since.
     Superseded(String),
     /// The manager at this address reports that this manager was removed.
     Removed(String),
 }
 
-/// Returns the most serious report among these replies, preferring authenticated ones.
+/// Returns the most serious report among these replies.
 pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
     let reports = replies.iter().filter(|reply| reply.has_later_epoch || reply.reports_removal);
-    let reply = reports.max_by_key(|reply| (reply.peer.is_some(), reply.has_later_epoch))?;
+    let reply = reports.max_by_key(|reply| reply.has_later_epoch)?;
     let addr = reply.addr.clone();
     Some(if reply.has_later_epoch { Exclusion::Superseded(addr) } else { Exclusion::Removed(addr) })
 }

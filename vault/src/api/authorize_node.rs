@@ -98,7 +98,13 @@ where
                 });
                 let refusal = || refusal(proven);
                 let counted = || judge.and_then(|_| counted_for(caller, call, claim));
-                may(caller, call).then(counted).ok_or_else(refusal)
+                // Until its peers have had time to report removals, a manager trusts none of them.
+                let is_starting = judge.is_some_and(|manager| !manager.dialer().is_raft_started());
+                if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
+                    Err(Status::unavailable("this manager is starting"))
+                } else {
+                    may(caller, call).then(counted).ok_or_else(refusal)
+                }
             }
         };
         let (head, body) = request.into_parts();

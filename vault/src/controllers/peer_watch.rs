@@ -38,7 +38,7 @@ async fn watch(manager: &Manager) {
     }
     let (mut led_at, mut probe_at, mut logged) = (Instant::now(), Instant::now(), None);
     loop {
-        let has_leader = manager.consensus().standing().has_leader();
+        let has_leader = manager.consensus().standing().leader.is_some();
         if has_leader {
             (led_at, logged) = (Instant::now(), None);
         }

@@ -35,7 +35,7 @@ struct Shared {
     rollovers: Vec<Rollover>,
     /// For each peer, the addresses at which it dials the managers.
     hints: BTreeMap<u64, BTreeMap<NodeId, String>>,
-    /// The latest reply from each address.
+    /// The latest authenticated reply from each address.
     replies: BTreeMap<String, ProbeReply>,
     /// Nodes whose announced address is being verified.
     verifying: BTreeSet<NodeId>,
@@ -125,13 +125,13 @@ impl Manager {
 
     async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {
         let reply = timeout(limit, self.probe(&addr)).await.ok().flatten();
-        let has_leader = self.consensus.standing().has_leader();
+        let has_leader = self.consensus.standing().leader.is_some();
         let replies = &mut self.probes.0.lock().replies;
         match &reply {
-            Some(reply) => drop(replies.insert(addr, reply.clone())),
-            None if has_leader => drop(replies.remove(&addr)),
+            Some(reply) if reply.peer.is_some() => drop(replies.insert(addr, reply.clone())),
+            _ if has_leader => drop(replies.remove(&addr)),
             // A manager that was left behind stays so when the others stop answering.
-            None => {}
+            _ => {}
         }
         reply
     }
@@ -158,12 +158,12 @@ impl Manager {
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
             self.learn(peer, addr, probed);
         }
-        Some(reply)
+        Some(reply.trusted_part())
     }
 
     /// Returns the Raft ID of the peer that replied, if it proved a known key or a successor.
     fn authenticate(&self, probed: &Probed, key: KeyPin) -> Option<u64> {
-        let peer = self.peers().into_iter().find(|peer| peer.id == probed.node)?;
+        let peer = self.dialer.known_member(probed.node)?;
         let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
         let known: Vec<_> = peer.keys.iter().map(digest).collect();
         let names = (self.membership.cluster.as_str(), peer.id.as_str());
@@ -181,8 +181,8 @@ impl Manager {
         let is_voter = self.consensus.standing().is_voter(self.membership.raft_id);
         self.dialer.update(|peers| {
             peers.report_removals(peer, removed);
-            if !is_voter && !peers.is_shunned(peer) && !membership.members.is_empty() {
-                peers.offer(membership);
+            if !is_voter {
+                peers.offer(peer, membership);
             }
         });
     }

@@ -145,9 +145,11 @@ fn has_leader(standing: &Standing, report: Option<&Report>, has_read: Option<boo
         return standing.leader.is_some() && has_read != Some(false);
     };
     match has_read {
-        None | Some(false) if standing.is_leader => standing.has_leader(),
-        Some(false) => report.is_some_and(|report| report.leader_id == leader.node_id),
-        None | Some(true) => true,
+        Some(false) if !standing.is_leader => {
+            report.is_some_and(|report| report.leader_id == leader.node_id)
+        }
+        // A leader names itself only while a majority answers it.
+        _ => true,
     }
 }
 

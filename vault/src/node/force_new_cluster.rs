@@ -153,9 +153,11 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
 /// A leader without a majority still sends heartbeats, so its own word overrides its followers'.
 fn has_leader_lost_majority(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let standing = manager.consensus().standing();
-    let Some(leader) = standing.leader else { return false };
-    !standing.has_leader()
-        || replies.iter().any(|reply| reply.peer == Some(leader) && !reply.has_leader)
+    if standing.is_leader {
+        return standing.leader.is_none();
+    }
+    let is_leader = |reply: &ProbeReply| reply.peer.is_some() && reply.peer == standing.leader;
+    replies.iter().any(|reply| is_leader(reply) && !reply.has_leader)
 }
 
 fn host_at(manager: &Manager, addr: &str) -> String {

@@ -132,7 +132,7 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
         requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => requested.is_ok(),
         () = excluded(manager) => return Ok(true),
     };
-    if !is_requested && !manager.consensus().standing().has_leader() {
+    if !is_requested && manager.consensus().standing().leader.is_none() {
         return Ok(false);
     }
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {

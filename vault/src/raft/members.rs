@@ -88,13 +88,6 @@ impl Standing {
         self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)
     }
 
-    /// Whether a leader is known. This manager counts only if a majority has answered it lately,
-    /// which has not happened yet if it restarted as the leader.
-    pub fn has_leader(&self) -> bool {
-        let is_confirmed = |own| self.millis_since_quorum.is_some() || self.is_only_voter(own);
-        self.leader.is_some_and(|id| !self.is_leader || is_confirmed(id) && !self.has_lost_quorum())
-    }
-
     /// The leader as a member.
     pub fn leader_member(&self) -> Option<&MemberStatus> {
         self.of_raft_id(self.leader?)

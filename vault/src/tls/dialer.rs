@@ -130,6 +130,11 @@ impl Dialer {
         self.directory.lock().peers.members().to_vec()
     }
 
+    /// Returns a member as the log or the join response lists it, without what peers offered.
+    pub(crate) fn known_member(&self, id: NodeId) -> Option<ListedManager> {
+        self.directory.lock().peers.known().members.iter().find(|member| member.id == id).cloned()
+    }
+
     /// Dials a node at this address from now on. Its key must have been seen there.
     pub(crate) fn set_address(&self, id: NodeId, addr: &str) {
         let mut directory = self.directory.lock();

@@ -107,7 +107,9 @@ fn a_locked_manager_can_leave_by_force() {
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
-    assert_eq!(node.coffer(&["swarm", "leave", "--force"]).said(), "Node left the swarm.\n");
+    let left = node.coffer(&["swarm", "leave", "--force"]);
+    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the swarm.\n"));
+    assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
     node.coffer(&["swarm", "init"]).said();

@@ -151,7 +151,9 @@ fn a_manager_is_unlocked_without_waiting_for_the_others() {
     unlock(one, &key);
     assert!(!is_locked(one), "it is open, and answers for itself");
     wait_until("it says that there is no majority", || one.coffer(&["status"]).code == Some(2));
-    assert_eq!(one.coffer(&["swarm", "leave", "--force"]).said(), "Node left the swarm.\n");
+    let left = one.coffer(&["swarm", "leave", "--force"]);
+    assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the swarm.\n"));
+    assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     alone.kill();
 }
 

@@ -29,14 +29,51 @@ fn a_member_is_accepted_until_its_removal_is_committed() {
 #[test]
 fn the_join_response_applies_until_the_log_catches_up() {
     let mut peers = PeerSet::default();
-    peers.offer(list(0, &[1]));
-    assert_eq!(accepted(&peers), [1]);
-    peers.offer(list(7, &[2, 3]));
-    peers.offer(list(6, &[1]));
+    peers.set_joined(list(7, &[2, 3]));
+    assert_eq!(accepted(&peers), [2, 3]);
     peers.set_logged(list(3, &[1, 2]), Vec::new());
     assert_eq!(accepted(&peers), [2, 3], "old entries do not bring a removed manager back");
     peers.set_logged(list(8, &[2, 3, 4]), Vec::new());
     assert_eq!(accepted(&peers), [2, 3, 4]);
+}
+
+#[test]
+fn an_offer_adds_members_until_the_log_catches_up() {
+    let mut peers = PeerSet::default();
+    peers.set_joined(list(5, &[1, 2]));
+    peers.offer(2, list(8, &[2, 3, 4]));
+    assert_eq!(accepted(&peers), [1, 2, 3, 4]);
+    peers.set_logged(list(9, &[2, 3]), Vec::new());
+    assert_eq!(accepted(&peers), [2, 3]);
+}
+
+#[test]
+fn a_removed_managers_offer_ends_with_its_removal() {
+    let mut poisoned = PeerSet::default();
+    poisoned.set_joined(list(5, &[1, 2, 3]));
+    poisoned.offer(3, list(u64::MAX, &[3, 8, 9]));
+    // The members that it made up can neither keep each other in nor accuse anyone.
+    poisoned.offer(8, list(u64::MAX, &[8, 9]));
+    poisoned.report_removals(9, [1, 2].into());
+    assert_eq!(accepted(&poisoned), [1, 2, 3, 8, 9]);
+
+    let mut told = poisoned.clone();
+    told.report_removals(1, [3].into());
+    assert_eq!(accepted(&told), [1, 2]);
+    poisoned.set_logged(list(6, &[1, 2]), Vec::new());
+    assert_eq!(accepted(&poisoned), [1, 2]);
+}
+
+#[test]
+fn a_reply_from_an_unknown_key_proves_nothing() {
+    let reply = |peer| {
+        let (has_later_epoch, has_leader, reports_removal) = (true, true, true);
+        ProbeReply { addr: "a".into(), peer, has_later_epoch, has_leader, reports_removal }
+            .trusted_part()
+    };
+    assert_eq!(exclusion(&[reply(Some(1))]), Some(Exclusion::Superseded("a".into())));
+    assert_eq!(exclusion(&[reply(None)]), None);
+    assert!(!reply(None).has_leader);
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Peers for Daemon {
             node_id: own.node.to_string(),
             addr: manager.announced_address(),
             recovery_epoch: own.recovery_epoch,
-            has_leader: manager.consensus().standing().has_leader(),
+            has_leader: manager.consensus().standing().leader.is_some(),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
             membership: caller.map(|_| members_to(&membership)),

@@ -13,6 +13,7 @@ use crate::node::{Described, Engine, Machine, Node, NodeStatus};
 use crate::pending_actions::PendingActions;
 use crate::root::NodeTrust;
 use crate::seal::KeyDigest;
+use crate::seat::SeatChange;
 
 pub(super) fn node_id(n: u8) -> NodeId {
     NodeId::from_entropy(entropy(n))
@@ -48,6 +49,19 @@ pub(super) fn change(n: u8, role: Role) -> NodeUpdate {
         role: Some(role),
         availability: None,
         labels: None,
+    }
+}
+
+fn seat_change(state: &State, n: u8, change: SeatChange) -> Action {
+    Action::ChangeSeat(node_id(n), state.node(node_id(n)).unwrap().raft_id.unwrap(), change)
+}
+
+/// Applies all three commands of a demotion, at one index.
+pub(super) fn demote(state: &mut State, index: u64, n: u8) {
+    let steps = [SeatChange::StartDemotion, SeatChange::FinishDemotion];
+    let steps = steps.map(|step| seat_change(state, n, step));
+    for action in [Action::UpdateNode(change(n, Role::Worker))].into_iter().chain(steps) {
+        assert_eq!(state.run(index, at(30, action)), Outcome::Done);
     }
 }
 
@@ -87,31 +101,40 @@ fn a_node_is_admitted_once() {
 #[test]
 fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
     let mut state = managers(3);
-    state.run(60, at(30, Action::UpdateNode(change(3, Role::Worker))));
+    demote(&mut state, 60, 3);
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, None);
     state.run(61, at(31, Action::UpdateNode(change(3, Role::Manager))));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(61));
 }
 
 #[test]
-fn the_last_manager_and_a_quorum_are_not_given_away() {
-    let demote = |n| Action::UpdateNode(change(n, Role::Worker));
-    let mut alone = cluster();
-    let refused = alone.run(60, at(30, demote(2)));
-    assert_eq!(refused, Outcome::Refused(Refusal::LastManager));
-    let mut three = managers(3);
-    let down = vec![(node_id(4), NodeStatus::Down)];
-    three.run(60, at(30, Action::ReportNodes(down)));
-    let refused = three.run(61, at(31, demote(3)));
-    assert_eq!(refused, Outcome::Refused(Refusal::QuorumLoss));
-    assert_eq!(three.run(62, at(32, demote(4))), Outcome::Done, "the one that is down may go");
+fn the_last_manager_is_not_demoted() {
+    let demote = |n| at(30, Action::UpdateNode(change(n, Role::Worker)));
+    assert_eq!(cluster().run(60, demote(2)), Outcome::Refused(Refusal::LastManager));
+    let mut two = managers(2);
+    assert_eq!(two.run(60, demote(3)), Outcome::Done);
+    assert_eq!(two.run(61, demote(2)), Outcome::Refused(Refusal::LastManager));
 }
 
 #[test]
-fn of_two_managers_that_answer_one_may_be_demoted() {
-    let mut two = managers(2);
-    assert_eq!(two.run(60, at(30, Action::UpdateNode(change(3, Role::Worker)))), Outcome::Done);
-    assert_eq!(two.managers().map(|node| node.id).collect::<Vec<_>>(), [node_id(2)]);
+fn a_node_stays_a_manager_until_its_demotion_has_finished() {
+    let (mut state, id) = (managers(3), node_id(3));
+    let role = |role| at(30, Action::UpdateNode(change(3, role)));
+    let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
+        .map(|step| at(30, seat_change(&state, 3, step)));
+    state.run(60, role(Role::Worker));
+    assert_eq!(state.run(61, role(Role::Manager)), Outcome::Done, "it can still be cancelled");
+    assert_eq!(state.run(62, start.clone()), Outcome::Refused(Refusal::OutOfSequence));
+    state.run(63, role(Role::Worker));
+    assert_eq!(state.run(64, start), Outcome::Done);
+    let refused = state.run(65, role(Role::Manager));
+    assert_eq!(refused, Outcome::Refused(Refusal::DemotionUnderWay { id }));
+    let refused = state.run(66, at(30, Action::RemoveNode(id, true)));
+    assert!(matches!(refused, Outcome::Refused(_)), "{refused:?}");
+    assert!(state.pending_actions().key_after_loss.is_none() && !state.has_removed(id, 3));
+    assert_eq!(state.run(67, finish), Outcome::Done);
+    assert_eq!(state.node(id).unwrap().role, Role::Worker);
+    assert!(state.pending_actions().key_after_loss == Some(67) && state.has_removed(id, 3));
 }
 
 #[test]
@@ -141,9 +164,7 @@ fn a_manager_is_demoted_before_it_is_removed_and_a_ready_node_goes_only_by_force
     let remove = |force| Action::RemoveNode(node_id(3), force);
     let refused = state.run(60, at(30, remove(true)));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsManager { id: node_id(3) }));
-    state.run(61, at(31, Action::UpdateNode(change(3, Role::Worker))));
-    assert_eq!(state.node(node_id(3)).unwrap().status, NodeStatus::Down, "nobody hears of it");
-    state.run(62, at(31, Action::ReportNodes(vec![(node_id(3), NodeStatus::Ready)])));
+    demote(&mut state, 61, 3);
     let refused = state.run(62, at(32, remove(false)));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsNotDown { id: node_id(3) }));
     assert_eq!(state.run(63, at(33, remove(true))), Outcome::Done);
@@ -362,12 +383,12 @@ fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
 #[test]
 fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
     let mut older = managers(3);
-    older.run(60, at(30, Action::UpdateNode(change(3, Role::Worker))));
+    demote(&mut older, 60, 3);
     let asked = older.pending_actions().root_rotation;
     assert_eq!(asked, None, "other managers may know of no such action");
     let mut state = raised(managers(3), RIGHTS);
     assert_eq!(state.pending_actions(), PendingActions::default());
-    state.run(60, at(30, Action::UpdateNode(change(3, Role::Worker))));
+    demote(&mut state, 60, 3);
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };
     let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
     assert_eq!(state.pending_actions(), both);
@@ -395,7 +416,7 @@ fn sealed_under(epoch: u32) -> Sealed {
 fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothing() {
     let mut state = managers(3);
     state.run(60, at(30, use_epoch(2, &[])));
-    state.run(61, at(30, Action::UpdateNode(change(3, Role::Worker))));
+    demote(&mut state, 61, 3);
     let other = UseEpoch { epoch: Epoch(2), digest: Some(KeyDigest([8; 32])), fulfils: vec![61] };
     state.run(62, at(31, Action::UseEpoch(other)));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));
