@@ -281,14 +281,11 @@ impl Manager {
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
         dialer.update(|peers| peers.set_joined(peer.joined));
         let io = |file| move |source| ManagerError::Io { file, source };
-        let (log_folder, snapshot_folder) = (
-            folder.folder(LOG).map_err(io(LOG))?,
-            folder.folder(SNAPSHOTS).map_err(io(SNAPSHOTS))?,
-        );
+        let snapshot_folder = folder.folder(SNAPSHOTS).map_err(io(SNAPSHOTS))?;
         let (disk_key, context) = (Arc::new(disk_key), membership.context());
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
-        let log_place = log::Place { folder: log_folder, mark };
+        let log_place = log::Place { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
         let audit = audit::open(&folder, &log_key, limits.audit)?;
         audit.start_sinks().map_err(io(AUDIT))?;
         let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));

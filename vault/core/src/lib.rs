@@ -33,6 +33,7 @@ pub mod filter;
 pub mod growth;
 pub mod health;
 pub mod id;
+mod key_pin;
 pub mod labels;
 pub mod limits;
 pub mod listeners;

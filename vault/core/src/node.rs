@@ -6,6 +6,7 @@ use pki::rotation::{Ack, Generation};
 
 use crate::feature::{self, Level};
 use crate::id::{NodeId, TokenId};
+pub use crate::key_pin::KeyPin;
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{HOST_BYTES_MAX, MACHINE_LABEL_BYTES_MAX};
 use crate::seat::Seat;
@@ -65,10 +66,6 @@ impl Default for NodeTrust {
         }
     }
 }
-
-/// The digest of a node's public key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyPin(pub [u8; KEY_DIGEST_BYTES]);
 
 /// Keys that prove a node at one time: the one last seen, and one issued after it.
 pub const PINS_MAX: usize = 2;

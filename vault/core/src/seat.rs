@@ -3,7 +3,7 @@
 //! The record holds what is wanted, and the membership holds what is in force. `roster` decides the
 //! steps from one to the other.
 
-use crate::node::KeyPin;
+use crate::key_pin::KeyPin;
 
 /// The peer keys of a manager and the progress of its demotion. Empty for a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

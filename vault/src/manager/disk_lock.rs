@@ -28,7 +28,7 @@ use crate::os::entropy;
 use crate::os::error_chain::chain;
 use crate::os::simulation;
 use crate::raft::ProposeError;
-use crate::storage::diskkey::{self, Change, DiskKey};
+use crate::storage::diskkey::{self, Change, DiskKey, with_any};
 use crate::storage::folder::{Folder, replace, replace_and_wipe};
 use crate::storage::keys::KeyChangeError;
 use crate::storage::node::Membership;
@@ -169,17 +169,6 @@ impl Locking {
         let file = Zeroizing::new(self.folder.read(name)?);
         Ok(with_any(&self.disk_key, |key| parse(key, &file))?)
     }
-}
-
-/// Opens a file with the newest disk key, or else an older one.
-pub fn with_any<T, E>(
-    disk_key: &DiskKey,
-    open: impl Fn(&[u8; 32]) -> Result<T, E>,
-) -> Result<T, E> {
-    let older = disk_key.all().into_iter().skip(1);
-    older.fold(open(disk_key.expose()), |opened, (_, key)| {
-        opened.or_else(|refused| open(key).map_err(|_| refused))
-    })
 }
 
 /// Follows until consensus ends.

@@ -8,11 +8,10 @@ use std::sync::Arc;
 use vault_core::unlock::UnlockKey;
 use zeroize::Zeroizing;
 
-use super::disk_lock::with_any;
 use super::{CLUSTER, ManagerError};
 use crate::os::entropy;
 use crate::os::state_dir::HomeError;
-use crate::storage::diskkey::{self, DiskKey, DiskKeyError};
+use crate::storage::diskkey::{self, DiskKey, DiskKeyError, with_any};
 use crate::storage::folder::{Folder, replace};
 use crate::storage::home;
 use crate::storage::identity;

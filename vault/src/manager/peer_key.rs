@@ -8,8 +8,8 @@ use vault_core::node::KeyPin;
 use zeroize::Zeroizing;
 
 use super::Manager;
-use super::disk_lock::with_any;
 use crate::os::{entropy, simulation};
+use crate::storage::diskkey::with_any;
 use crate::storage::folder::replace_and_wipe;
 use crate::storage::peer::{self, PeerKey, PeerKeys};
 use crate::storage::seal::FileError;

@@ -390,5 +390,16 @@ pub enum DiskKeyError {
     Memory(#[from] GuardError),
 }
 
+/// Opens a file with the newest disk key, or else an older one.
+pub fn with_any<T, E>(
+    disk_key: &DiskKey,
+    open: impl Fn(&[u8; 32]) -> Result<T, E>,
+) -> Result<T, E> {
+    let older = disk_key.all().into_iter().skip(1);
+    older.fold(open(disk_key.expose()), |opened, (_, key)| {
+        opened.or_else(|refused| open(key).map_err(|_| refused))
+    })
+}
+
 #[cfg(test)]
 mod tests;

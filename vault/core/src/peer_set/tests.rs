@@ -76,6 +76,7 @@ fn a_reply_from_an_unknown_key_proves_nothing() {
     assert!(!reply(None).has_leader);
 }
 
+// Cases 13, 47.
 #[test]
 fn a_removed_manager_is_shunned_and_its_lies_are_outvoted() {
     let mut peers = PeerSet::default();

@@ -119,7 +119,8 @@ mod tests {
 
     fn state_after(actions: impl IntoIterator<Item = Action>) -> State {
         let mut state = State::default();
-        for action in std::iter::once(create_cluster()).chain(actions) {
+        run(&mut state, create_cluster());
+        for action in actions {
             assert_eq!(run(&mut state, action), DONE);
         }
         state

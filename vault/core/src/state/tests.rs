@@ -24,7 +24,7 @@ mod canary;
 mod comeback;
 mod drill;
 mod held;
-mod nodes;
+pub(super) mod nodes;
 mod renewals;
 mod rights;
 mod roots;

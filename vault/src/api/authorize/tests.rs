@@ -25,7 +25,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         network_pool: crate::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: folder.path().to_owned(),
         run_dir: folder.path().to_owned(),
-        listen: "127.0.0.1:2377".parse().unwrap(),
+        listen: own_address(),
         advertise: None,
         managers: Vec::new(),
         limits: Limits {
@@ -47,6 +47,12 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let settings = vault_core::settings::SettingsChange::default();
     daemon.init(crate::node::port::Addresses::default(), false, settings).await.map(drop).unwrap();
     (folder, daemon)
+}
+
+/// Returns a random loopback address, so that tests can run side by side.
+fn own_address() -> std::net::SocketAddr {
+    let [a, b, c] = crate::os::entropy::random();
+    ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
 
 /// What a caller hears, and whether the call got behind the gate.

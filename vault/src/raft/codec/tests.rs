@@ -31,6 +31,7 @@ use vault_core::pending_actions::PendingActions;
 use vault_core::request::RequestId;
 use vault_core::root::{NodeTrust, Roots};
 use vault_core::seal::{Epoch, Kind, Sealed};
+use vault_core::seat::Seat;
 use vault_core::service::{
     GivenFile, Grant, Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
@@ -96,7 +97,7 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             labels: Labels::default(),
             status: NodeStatus::Unknown,
             raft_id: None,
-            seat: vault_core::seat::Seat::default(),
+            seat: Seat::default(),
             pins: Vec::new(),
             certificate: String::new(),
             certificate_end_secs: 0,
@@ -474,49 +475,6 @@ fn a_state_comes_back_from_its_records() {
     };
     assert_eq!(shown(&restored), shown(&state));
     assert_golden("snapshot-records-4", &bytes);
-}
-
-#[test]
-fn a_certificate_that_was_taken_back_stays_so() {
-    let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, end_secs: 9 };
-    let record = stored::snapshot_record::Record::Revoked(revoked);
-    let mut restoring = Restoring::default();
-    restore(record.clone(), &mut restoring).unwrap();
-    let state = restoring.finish();
-    assert_eq!(records_of(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
-    let stored = stored::SnapshotRecord { record: Some(record) };
-    assert_golden("snapshot-revoked", &stored.encode_to_vec());
-}
-
-#[test]
-fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
-    let mut state = state();
-    let epoch = Epoch(9);
-    let key = Sealed { epoch, ..sealed(12) };
-    let raise = RaiseLevel { level: Level::known(), version: String::new() };
-    let actions = [
-        Action::RaiseLevel(raise),
-        Action::UseEpoch(UseEpoch { epoch, ..use_key() }),
-        Action::SetAutolock(Some(key.clone())),
-        Action::ActivateUnlockKey(VersionedUnlockKey { version: 1, key }),
-        Action::ForceNewCluster(NodeId::from_entropy([2; 17])),
-    ];
-    for (index, action) in (49..).zip(actions) {
-        let at = Timestamp::from_nanos(index);
-        state.apply(index, Command { at, request: None, actor: None, action });
-    }
-    let pending = PendingActions {
-        key_after_loss: Some(53),
-        key_after_lock: Some(52),
-        manager_token: Some(53),
-        root_rotation: Some(1),
-    };
-    assert_eq!(state.pending_actions(), pending);
-    let mut restoring = Restoring::default();
-    restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut restoring).unwrap();
-    let restored = restoring.finish();
-    assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));
-    assert_eq!(restored.key_in_use().1, use_key().digest);
 }
 
 #[test]

@@ -7,9 +7,10 @@ use pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
 
 use super::*;
-use crate::command::{Action, CreateCluster, Issued as IssuedCommand, NodeUpdate};
+use crate::command::{Action, CreateCluster, Issued as IssuedCommand};
 use crate::id::NodeId;
 use crate::node::KeyPin;
+use crate::state::tests::nodes::demote;
 use crate::state::tests::{at, create_cluster, entropy};
 
 const NOW_SECS: u64 = 1_800_000_000;
@@ -182,11 +183,7 @@ fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
     let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
     state.run(4, at_secs(NOW_SECS + 1, Action::ReportNodes(heard)));
     assert!(serials(&state).is_empty());
-    let role = Some(Role::Worker);
-    let demote =
-        NodeUpdate { id: node_id(3), expected: None, role, availability: None, labels: None };
-    let demoted = state.run(5, at_secs(NOW_SECS + 2, Action::UpdateNode(demote)));
-    assert_eq!(demoted, crate::command::Outcome::Done);
+    demote(&mut state, 5, node_id(3));
     assert_eq!(serials(&state), std::slice::from_ref(&manager));
     let end_secs = NOW_SECS + 90 * DAY_SECS;
     for (now_secs, count) in [(end_secs - 1, 2), (end_secs, 1)] {

@@ -140,7 +140,7 @@ fn nodes_are_promoted_and_demoted_in_each_phase_of_a_rotation() {
         let promoted = drill.act(Action::UpdateNode(change(9, Role::Manager)));
         assert_eq!(promoted, Outcome::Done, "{phase:?}");
         drill.index += 1;
-        demote(&mut drill.state, drill.index, 3);
+        demote(&mut drill.state, drill.index, node_id(3));
         drill.finish();
         let role = |n| drill.state.node(node_id(n)).unwrap().role;
         assert_eq!((role(9), role(3)), (Role::Manager, Role::Worker));

@@ -52,15 +52,16 @@ pub(super) fn change(n: u8, role: Role) -> NodeUpdate {
     }
 }
 
-fn seat_change(state: &State, n: u8, change: SeatChange) -> Action {
-    Action::ChangeSeat(node_id(n), state.node(node_id(n)).unwrap().raft_id.unwrap(), change)
+fn seat_change(state: &State, id: NodeId, change: SeatChange) -> Action {
+    Action::ChangeSeat(id, state.node(id).unwrap().raft_id.unwrap(), change)
 }
 
 /// Applies all three commands of a demotion, at one index.
-pub(super) fn demote(state: &mut State, index: u64, n: u8) {
+pub(in crate::state) fn demote(state: &mut State, index: u64, id: NodeId) {
     let steps = [SeatChange::StartDemotion, SeatChange::FinishDemotion];
-    let steps = steps.map(|step| seat_change(state, n, step));
-    for action in [Action::UpdateNode(change(n, Role::Worker))].into_iter().chain(steps) {
+    let steps = steps.map(|step| seat_change(state, id, step));
+    let request = Action::UpdateNode(NodeUpdate { id, ..change(0, Role::Worker) });
+    for action in [request].into_iter().chain(steps) {
         assert_eq!(state.run(index, at(30, action)), Outcome::Done);
     }
 }
@@ -101,7 +102,7 @@ fn a_node_is_admitted_once() {
 #[test]
 fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
     let mut state = managers(3);
-    demote(&mut state, 60, 3);
+    demote(&mut state, 60, node_id(3));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, None);
     state.run(61, at(31, Action::UpdateNode(change(3, Role::Manager))));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(61));
@@ -121,7 +122,7 @@ fn a_node_stays_a_manager_until_its_demotion_has_finished() {
     let (mut state, id) = (managers(3), node_id(3));
     let role = |role| at(30, Action::UpdateNode(change(3, role)));
     let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
-        .map(|step| at(30, seat_change(&state, 3, step)));
+        .map(|step| at(30, seat_change(&state, id, step)));
     state.run(60, role(Role::Worker));
     assert_eq!(state.run(61, role(Role::Manager)), Outcome::Done, "it can still be cancelled");
     assert_eq!(state.run(62, start.clone()), Outcome::Refused(Refusal::OutOfSequence));
@@ -164,7 +165,7 @@ fn a_manager_is_demoted_before_it_is_removed_and_a_ready_node_goes_only_by_force
     let remove = |force| Action::RemoveNode(node_id(3), force);
     let refused = state.run(60, at(30, remove(true)));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsManager { id: node_id(3) }));
-    demote(&mut state, 61, 3);
+    demote(&mut state, 61, node_id(3));
     let refused = state.run(62, at(32, remove(false)));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsNotDown { id: node_id(3) }));
     assert_eq!(state.run(63, at(33, remove(true))), Outcome::Done);
@@ -383,12 +384,12 @@ fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
 #[test]
 fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
     let mut older = managers(3);
-    demote(&mut older, 60, 3);
+    demote(&mut older, 60, node_id(3));
     let asked = older.pending_actions().root_rotation;
     assert_eq!(asked, None, "other managers may know of no such action");
     let mut state = raised(managers(3), RIGHTS);
     assert_eq!(state.pending_actions(), PendingActions::default());
-    demote(&mut state, 60, 3);
+    demote(&mut state, 60, node_id(3));
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };
     let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
     assert_eq!(state.pending_actions(), both);
@@ -416,7 +417,7 @@ fn sealed_under(epoch: u32) -> Sealed {
 fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothing() {
     let mut state = managers(3);
     state.run(60, at(30, use_epoch(2, &[])));
-    demote(&mut state, 61, 3);
+    demote(&mut state, 61, node_id(3));
     let other = UseEpoch { epoch: Epoch(2), digest: Some(KeyDigest([8; 32])), fulfils: vec![61] };
     state.run(62, at(31, Action::UseEpoch(other)));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));

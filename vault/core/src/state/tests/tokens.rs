@@ -173,10 +173,8 @@ fn whoever_knew_the_tokens_of_managers_cannot_come_back_by_them() {
     state.run(3, at(30, new(2, Role::Worker, None, None)));
     state.run(4, at(30, join(1, Role::Manager, 1)));
     let id = node(1, Role::Manager).id;
-    let (role, expected, availability, labels) = (Some(Role::Worker), None, None, None);
-    let demote = Action::UpdateNode(NodeUpdate { id, expected, role, availability, labels });
     let mut demoted = state.clone();
-    assert_eq!(demoted.run(5, at(50, demote)), Outcome::Done);
+    nodes::demote(&mut demoted, 5, id);
     assert_eq!(revoked(&demoted), [true, false], "a demotion");
     let mut alone = state.clone();
     alone.run(5, at(50, Action::ForceNewCluster(NodeId::from_entropy(entropy(2)))));

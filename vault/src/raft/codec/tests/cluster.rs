@@ -1,5 +1,6 @@
 //! What came to clusters after their first form.
 
+use vault_core::seat::{Demotion, SeatChange};
 use vault_core::settings::SettingsChange;
 
 use super::*;
@@ -41,4 +42,77 @@ fn a_locked_cluster_reads_as_it_was_written() {
         ..create_cluster().cluster
     };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+}
+
+#[test]
+fn a_certificate_that_was_taken_back_stays_so() {
+    let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, end_secs: 9 };
+    let record = stored::snapshot_record::Record::Revoked(revoked);
+    let mut restoring = Restoring::default();
+    restore(record.clone(), &mut restoring).unwrap();
+    let state = restoring.finish();
+    assert_eq!(records_of(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
+    let stored = stored::SnapshotRecord { record: Some(record) };
+    assert_golden("snapshot-revoked", &stored.encode_to_vec());
+}
+
+#[test]
+fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
+    let mut state = state();
+    let epoch = Epoch(9);
+    let key = Sealed { epoch, ..sealed(12) };
+    let raise = RaiseLevel { level: Level::known(), version: String::new() };
+    let actions = [
+        Action::RaiseLevel(raise),
+        Action::UseEpoch(UseEpoch { epoch, ..use_key() }),
+        Action::SetAutolock(Some(key.clone())),
+        Action::ActivateUnlockKey(VersionedUnlockKey { version: 1, key }),
+        Action::ForceNewCluster(NodeId::from_entropy([2; 17])),
+    ];
+    for (index, action) in (49..).zip(actions) {
+        let at = Timestamp::from_nanos(index);
+        state.apply(index, Command { at, request: None, actor: None, action });
+    }
+    let pending = PendingActions {
+        key_after_loss: Some(53),
+        key_after_lock: Some(52),
+        manager_token: Some(53),
+        root_rotation: Some(1),
+    };
+    assert_eq!(state.pending_actions(), pending);
+    let mut restoring = Restoring::default();
+    restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut restoring).unwrap();
+    let restored = restoring.finish();
+    assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));
+    assert_eq!(restored.key_in_use().1, use_key().digest);
+}
+
+#[test]
+fn seats_and_their_changes_round_trip() {
+    let (old, new) = (KeyPin([1; 32]), KeyPin([2; 32]));
+    let changes = [
+        SeatChange::Admit { replaces: None, key: old },
+        SeatChange::Admit { replaces: Some(old), key: new },
+        SeatChange::AddKey { current: old, next: new },
+        SeatChange::ConfirmKey(new),
+        SeatChange::UseKey(new),
+        SeatChange::StartDemotion,
+        SeatChange::FinishDemotion,
+        SeatChange::SeeRemoval(9),
+    ];
+    let changes = changes.map(|change| Action::ChangeSeat(whole_node().id, 7, change));
+    let seated = [Demotion::Requested, Demotion::Started].map(|demotion| {
+        let seat = Seat {
+            peer_key: Some(old),
+            next_key: Some(new),
+            is_next_key_known: true,
+            is_key_due: true,
+            demotion: Some(demotion),
+            unseen_removal: Some(9),
+        };
+        Action::AdmitNode(Box::new(Node { seat, ..whole_node() }))
+    });
+    for payload in changes.into_iter().chain(seated).map(payload) {
+        assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);
+    }
 }
