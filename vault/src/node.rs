@@ -327,7 +327,8 @@ impl Daemon {
     /// From here on this node is a manager: it serves, schedules and runs tasks. Reached at this address, if
     /// one is given.
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
-        manager.probes().configure(addr.clone(), self.config.managers.clone());
+        let listen = self.config.advertise.is_none().then_some(self.config.listen);
+        manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
         tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
         tokio::spawn(data_key_rotation::keep_keys(Arc::clone(&manager)));

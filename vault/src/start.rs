@@ -184,11 +184,8 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         None => start_delivery(args.delivery, means)?,
     };
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
-    tracing::info!(
-        delivery = delivery.name(),
-        kernel = %rustix::system::uname().release().to_string_lossy(),
-        "starting"
-    );
+    let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
+    tracing::info!(delivery = delivery.name(), %kernel, "starting");
     let metrics = metrics_listener(args.metrics_addr).await?;
     let remote = match args.api() {
         Some((port, files)) => Some(Remote::bind(port, files).await?),

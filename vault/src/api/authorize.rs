@@ -112,8 +112,7 @@ where
             let protection = protection.map(|_| gate.daemon.completions.clone());
             // The deadline, the audit record and the quota stay with a call that loses its client.
             let answer = async move {
-                let answer = inner.call(request);
-                let response = if is_one_change { one_call(answer).await? } else { answer.await? };
+                let response = answered(inner.call(request), is_one_change).await?;
                 visit.record(&gate.daemon, &response);
                 Ok(match reserved {
                     Some(reserved) => quota::answer(response, reserved).await,
@@ -270,6 +269,13 @@ fn is_cancellable(call: Call) -> bool {
             | Who::Right(Verb::See | Verb::Read, _)
             | Who::Right(_, Kind::Secret | Kind::Config | Kind::Service)
     )
+}
+
+async fn answered<E>(
+    answer: impl Future<Output = Result<Response<Body>, E>>,
+    is_one_change: bool,
+) -> Result<Response<Body>, E> {
+    if is_one_change { one_call(answer).await } else { answer.await }
 }
 
 /// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take

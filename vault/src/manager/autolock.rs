@@ -148,11 +148,10 @@ impl Manager {
         loop {
             let mut behind = Vec::new();
             for (node_id, heard) in reports::ask_all(self).await {
-                if let Heard::Report(report) = heard {
-                    if report.lock_version >= version {
-                        continue;
-                    }
-                    last_response = Instant::now();
+                match heard {
+                    Heard::Report(report) if report.lock_version >= version => continue,
+                    Heard::Report(_) => last_response = Instant::now(),
+                    Heard::Refusal | Heard::Silence => {}
                 }
                 behind.push(node_id);
             }

@@ -29,6 +29,8 @@ pub(crate) struct Probes(Mutex<Shared>);
 struct Shared {
     /// This manager's `--advertise-addr`, or empty.
     advertised: String,
+    /// This manager's `--listen-addr`, if that names one address.
+    listening: Option<SocketAddr>,
     /// The addresses of `--manager-addr`.
     configured: Vec<SocketAddr>,
     /// The signatures that lead from this manager's earlier peer keys to the current one.
@@ -46,8 +48,14 @@ impl Probes {
         Self(Mutex::new(Shared { rollovers, ..Shared::default() }))
     }
 
-    pub(crate) fn configure(&self, advertised: String, configured: Vec<SocketAddr>) {
+    pub(crate) fn configure(
+        &self,
+        advertised: String,
+        listen: Option<SocketAddr>,
+        configured: Vec<SocketAddr>,
+    ) {
         let mut shared = self.0.lock();
+        shared.listening = listen.filter(|at| !at.ip().is_unspecified() && at.port() != 0);
         (shared.advertised, shared.configured) = (advertised, configured);
     }
 
@@ -82,6 +90,15 @@ impl Manager {
         let recorded = || state.node(own).map(|node| node.addr.clone());
         let listed = || self.dialer.address_of(own.as_str()).or_else(recorded);
         advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
+    }
+
+    /// Returns the address that probes announce. Without `--advertise-addr` it is the listen
+    /// address, so that a manager that moved is found. Peers use it only if the key answers there.
+    pub(crate) fn probed_address(&self) -> String {
+        let shared = self.probes.0.lock();
+        let listening = shared.listening.filter(|_| shared.advertised.is_empty());
+        drop(shared);
+        listening.map_or_else(|| self.announced_address(), |addr| addr.to_string())
     }
 
     /// Returns the other members.
@@ -141,7 +158,7 @@ impl Manager {
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
         let members = members.chain([(own.node, own.raft_id)]).collect();
-        let probed = peers::probe(channel, own.cluster, self.announced_address(), members).await;
+        let probed = peers::probe(channel, own.cluster, self.probed_address(), members).await;
         let probed = probed.ok().filter(|probed| probed.node != own.node)?;
         // A manager of an earlier epoch was left behind itself, and knows nothing of use.
         if probed.recovery_epoch < own.recovery_epoch {

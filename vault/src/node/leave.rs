@@ -125,10 +125,9 @@ async fn refusal(manager: &Manager) -> LeaveError {
 /// Has this manager removed from Raft, and returns whether that was confirmed. Fails rather than
 /// take the majority away from a cluster that works.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
-    if manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
-        return Ok(true);
-    }
     let is_requested = tokio::select! {
+        biased;
+        () = until_alone(manager) => return Ok(true),
         requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => requested.is_ok(),
         () = excluded(manager) => return Ok(true),
     };
@@ -140,6 +139,13 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     }
     let obstacle = manager.role_obstacle(manager.node_id()).await;
     Err(LeaveError::StillNeeded(obstacle.unwrap_or(Obstacle::Committing)))
+}
+
+/// Returns once this is the only voter. The others may be leaving at the same time.
+async fn until_alone(manager: &Manager) {
+    while !manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
+        sleep(CHECK_EVERY).await;
+    }
 }
 
 async fn request_demotion(manager: &Manager) {

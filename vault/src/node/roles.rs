@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use pki::leaf;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use vault_core::id::NodeId;
 use vault_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
@@ -65,12 +65,10 @@ impl Daemon {
         if change.role == Role::Worker {
             // The documented next step, a rotation of the root, would lock the node out as long as
             // it has a manager's certificate.
-            let certified = async {
-                while self.awaits_worker_certificate(change.id) {
-                    sleep(CHECK_EVERY).await;
-                }
-            };
-            timeout(CERTIFICATE_TIMEOUT, certified).await.ok();
+            let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
+            while self.awaits_worker_certificate(change.id) && Instant::now() < deadline {
+                sleep(CHECK_EVERY).await;
+            }
         }
         Ok(())
     }

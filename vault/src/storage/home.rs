@@ -28,7 +28,9 @@ pub trait Home: Send + Sync {
     fn remove_all(&self, name: &str) -> io::Result<()>;
 }
 
-static SIMULATED: OnceLock<fn(&Path) -> Box<dyn Home>> = OnceLock::new();
+type Opener = fn(&Path) -> Box<dyn Home>;
+
+static SIMULATED: OnceLock<Opener> = OnceLock::new();
 
 /// Replaces all state directories for the rest of this process. `cofferd` never calls this.
 pub fn simulate(at: fn(&Path) -> Box<dyn Home>) {

@@ -172,3 +172,17 @@ fn what_a_demoted_manager_knew_is_exchanged_though_the_leader_dies() {
     daemons[first] = Some(nodes[first].start());
     wait_for_newer_key(&[left[0], left[1], &nodes[first]], 1);
 }
+
+#[test]
+fn both_of_two_managers_can_leave_at_once() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let _daemons = form(&nodes);
+    std::thread::scope(|scope| {
+        for node in &nodes {
+            scope.spawn(|| {
+                let left = node.coffer(&["swarm", "leave", "--force"]);
+                assert_eq!(left.code, Some(0), "{left:?}");
+            });
+        }
+    });
+}

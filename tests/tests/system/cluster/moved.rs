@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use tests::cluster::{form, id, leader, listed, nodes, status, text, voters};
+use tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
 use tests::hosts::Hosts;
 use tests::node::own_address;
 use tests::peers::AdmitRequest;
@@ -65,6 +65,21 @@ fn a_follower_that_comes_back_elsewhere_is_reached_there_and_counts() {
     daemons[third].take().unwrap().kill();
     nodes[lead].secret("two-of-three", b"value");
     wait_until("it follows", || names(node) == "from-there\nmeanwhile\ntwo-of-three\n");
+}
+
+#[test]
+fn a_manager_that_only_listens_elsewhere_is_still_part_of_the_majority() {
+    let Some([first, second]) = nodes::<2>() else { return };
+    let _first = first.start_cluster();
+    let daemon = second.start();
+    join(&second, &first, &token(&first, "manager")).said();
+    daemon.end();
+    let second = second.listening_at(&own_address());
+    let _second = second.start();
+    for (node, name) in [(&first, "one"), (&second, "two")] {
+        let create = || node.coffer_reading(&["secret", "create", name, "-"], b"value");
+        wait_until("it accepts a write", || create().code == Some(0) || names(node).contains(name));
+    }
 }
 
 #[test]

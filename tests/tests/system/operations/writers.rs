@@ -41,14 +41,15 @@ impl Writes {
             if matches!(wire.call_within(TIMEOUT, path, request.encode_to_vec()), Some(Ok(_))) {
                 self.acknowledged.lock().unwrap().push((name, sent));
                 self.total.fetch_add(1, Ordering::Relaxed);
-                let obsolete = self.obsolete.lock().unwrap().pop();
-                if let Some(name) = obsolete {
-                    let request = field(1, name.as_bytes());
-                    wire.call_within(TIMEOUT, "/coffer.v1.Configs/Remove", request);
-                }
+                self.remove_one_obsolete(&wire);
             }
             thread::sleep(PAUSE);
         }
+    }
+
+    fn remove_one_obsolete(&self, wire: &Wire) {
+        let Some(name) = self.obsolete.lock().unwrap().pop() else { return };
+        wire.call_within(TIMEOUT, "/coffer.v1.Configs/Remove", field(1, name.as_bytes()));
     }
 
     /// Returns whether a write that was sent after `start` has been acknowledged.

@@ -178,7 +178,7 @@ impl State {
         let engine = node.engine.as_ref().map(|_| Engine { request });
         let trust = NodeTrust { issuer, asked_secs: None, ..node.trust };
         let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
-        let node = Node { pins, certificate, certificate_end_secs, engine, trust, seat, ..node };
+        let node = Node { seat, pins, certificate, certificate_end_secs, engine, trust, ..node };
         self.change_node(stamp, node);
         Ok(Outcome::Done)
     }

@@ -1,7 +1,5 @@
 //! Whether the author of a command may give it: judged on the command, at the door and again where it is applied.
 
-use std::sync::Arc;
-
 use super::State;
 use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
 use crate::attribution::Attribution;
@@ -13,7 +11,6 @@ use crate::node::{Node, Role};
 use crate::planted::{self, Bug};
 use crate::service::needs_root;
 use crate::time::Timestamp;
-use crate::token::Token;
 use crate::versioned::Class;
 
 /// Stands for all services that a refusal may not name.
@@ -198,11 +195,8 @@ impl State {
             Action::CreateToken(_) => (self.room_for_tokens() <= TOKENS_FOR_ROOT)
                 .then_some("create the last join tokens that there is room for"),
             Action::RevokeToken(id) => {
-                let is_managers = |token: &Arc<Token>| token.role == Role::Manager;
-                self.tokens
-                    .get(*id)
-                    .is_some_and(is_managers)
-                    .then_some("revoke join tokens for managers")
+                let token = self.tokens.get(*id).filter(|token| token.role == Role::Manager);
+                token.map(|_| "revoke join tokens for managers")
             }
             Action::SetAutolock(_) | Action::RotateUnlockKey(_) | Action::ActivateUnlockKey(_) => {
                 Some("change autolock and the unlock key")

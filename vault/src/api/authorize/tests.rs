@@ -55,6 +55,12 @@ fn own_address() -> std::net::SocketAddr {
     ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
 
+async fn meet_twice(meeting: Arc<tokio::sync::Barrier>) -> Result<Response<Body>, Infallible> {
+    meeting.wait().await;
+    meeting.wait().await;
+    Ok(Response::new(Body::empty()))
+}
+
 /// What a caller hears, and whether the call got behind the gate.
 async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bool) {
     let is_behind = Arc::new(AtomicBool::new(false));
@@ -153,14 +159,7 @@ async fn an_abandoned_change_finishes_and_is_audited() {
         // The handler and this test meet twice: when it has started, and when it may finish.
         let meeting = Arc::new(tokio::sync::Barrier::new(2));
         let handler = Arc::clone(&meeting);
-        let inner = service_fn(move |_: Request<Body>| {
-            let meeting = Arc::clone(&handler);
-            async move {
-                meeting.wait().await;
-                meeting.wait().await;
-                Ok::<_, Infallible>(Response::new(Body::empty()))
-            }
-        });
+        let inner = service_fn(move |_: Request<Body>| meet_twice(Arc::clone(&handler)));
         let request = Request::builder().uri(call.path()).extension(Peer { uid, ..PEER });
         let gate = GateLayer::new(Arc::clone(&daemon)).layer(inner);
         let client = tokio::spawn(gate.oneshot(request.body(Body::empty()).unwrap()));

@@ -48,7 +48,7 @@ impl Peers for Daemon {
         }
         Ok(Response::new(v1::ProbeResponse {
             node_id: own.node.to_string(),
-            addr: manager.announced_address(),
+            addr: manager.probed_address(),
             recovery_epoch: own.recovery_epoch,
             has_leader: manager.consensus().standing().leader.is_some(),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),

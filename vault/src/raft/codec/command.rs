@@ -29,7 +29,7 @@ use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
     CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
-    service, token,
+    seat, service, token,
 };
 
 pub(in crate::raft) fn to_stored(command: &Command) -> stored::Command {
@@ -144,9 +144,7 @@ fn action_to(action: &Action) -> Stored {
         Action::DescribeNode(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
         Action::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         Action::Reenroll(id, until_secs) => Stored::LetReturn(node::return_to(*id, *until_secs)),
-        Action::ChangeSeat(id, raft_id, change) => {
-            Stored::ChangeSeat(super::seat::change_to(*id, *raft_id, *change))
-        }
+        Action::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
         Action::UpdateNode(update) => Stored::UpdateNode(node::update_to(update)),
         Action::ConfirmNode(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
         Action::RemoveNode(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
@@ -281,7 +279,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::DescribeNode(said) => node::said_from(said)?,
         Stored::RequestRenewal(id) => Action::RequestRenewal(NodeId::parse(&id)?),
         Stored::LetReturn(one) => Action::Reenroll(NodeId::parse(&one.id)?, one.until_secs),
-        Stored::ChangeSeat(change) => super::seat::change_from(change)?,
+        Stored::ChangeSeat(change) => seat::change_from(change)?,
         Stored::UpdateNode(update) => Action::UpdateNode(node::update_from(update)?),
         Stored::ConfirmNode(one) => node::confirmation_from(one)?,
         Stored::RemoveNode(one) => Action::RemoveNode(NodeId::parse(&one.id)?, one.force),
@@ -304,9 +302,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::ReportBackup(report) => Action::Backup(backup::report_from(report)?),
         Stored::Root(step) => Action::Root(root::step_from(step)?),
         Stored::Access(step) => Action::Access(access::step_from(step)?),
-        Stored::SetApiRoot(set) => {
-            Action::SetApiRoot(access::api_root_from(set.root)?, set.replaces)
-        }
+        Stored::SetApiRoot(to) => Action::SetApiRoot(access::api_root_from(to.root)?, to.replaces),
         Stored::Read(read) => Action::Read(versions_from(read)?),
     })
 }

@@ -107,9 +107,7 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::NoVersion { kind, name, version } => {
             StoredRefusal::NoVersion(version_to(*kind, name, version, ""))
         }
-        Refusal::NoPrevious { kind, name } => {
-            StoredRefusal::NoPrevious(version_to(*kind, name, "", ""))
-        }
+        Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(named_to(*kind, name)),
         Refusal::VersionNeeded { kind, name, number, why } => {
             StoredRefusal::VersionNeeded(version_to(*kind, name, number, why))
         }
@@ -119,11 +117,9 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::VersionHeld(stored::HeldRefusal { kind, name, number, holders, others })
         }
         Refusal::LabelsTooMany { kind, name } => {
-            StoredRefusal::LabelsTooMany(version_to(*kind, name, "", ""))
+            StoredRefusal::LabelsTooMany(named_to(*kind, name))
         }
-        Refusal::NamedTwice { kind, name } => {
-            StoredRefusal::NamedTwice(version_to(*kind, name, "", ""))
-        }
+        Refusal::NamedTwice { kind, name } => StoredRefusal::NamedTwice(named_to(*kind, name)),
         Refusal::LastManager => StoredRefusal::LastManager(stored::Blank {}),
         Refusal::NodeIsManager { id } => StoredRefusal::NodeIsManager(id.to_string()),
         Refusal::NodeIsNotDown { id } => StoredRefusal::NodeIsNotDown(id.to_string()),
@@ -143,6 +139,10 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::Access(refusal) => StoredRefusal::Access(access::refusal_to(refusal)),
     };
     stored::Refusal { refusal: Some(refusal) }
+}
+
+fn named_to(kind: ObjectKind, name: &SecretName) -> stored::VersionRefusal {
+    version_to(kind, name, "", "")
 }
 
 fn size_to(size: usize) -> u64 {
@@ -188,7 +188,7 @@ fn alike_from(one: stored::NodesAlike) -> Refusal {
 }
 
 fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
-    let name = SecretName::parse;
+    let (name, node) = (SecretName::parse, NodeId::parse);
     Ok(match refusal.refusal.ok_or(CodecError::UnknownAction)? {
         StoredRefusal::ClusterExists(_) => Refusal::ClusterExists,
         StoredRefusal::NoCluster(_) => Refusal::NoCluster,
@@ -239,25 +239,21 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             Refusal::NamedTwice { kind: kind_from(one.kind)?, name: name(&one.name)? }
         }
         StoredRefusal::LastManager(_) => Refusal::LastManager,
-        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: NodeId::parse(&id)? },
-        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: NodeId::parse(&id)? },
+        StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: node(&id)? },
+        StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: node(&id)? },
         StoredRefusal::NodesTooMany(max) => Refusal::NodesTooMany { max: size_from("nodes", max)? },
-        StoredRefusal::DemotionUnderWay(id) => {
-            Refusal::DemotionUnderWay { id: NodeId::parse(&id)? }
-        }
+        StoredRefusal::DemotionUnderWay(id) => Refusal::DemotionUnderWay { id: node(&id)? },
         StoredRefusal::QuorumLoss(_) => Refusal::QuorumLoss,
         StoredRefusal::NoLabel(key) => Refusal::NoLabel { key },
-        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: NodeId::parse(&id)? },
+        StoredRefusal::RoleChanged(id) => Refusal::RoleChanged { id: node(&id)? },
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
         StoredRefusal::TokenWorthless(one) => Refusal::TokenWorthless {
             id: TokenId::parse(&one.id)?,
             standing: token::standing_from(one.standing)?,
         },
-        StoredRefusal::TokensTooMany(max) => {
-            Refusal::TokensTooMany { max: size_from("tokens", max)? }
-        }
-        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: NodeId::parse(&id)? },
-        StoredRefusal::KeyEnded(id) => Refusal::KeyEnded { id: NodeId::parse(&id)? },
+        StoredRefusal::TokensTooMany(n) => Refusal::TokensTooMany { max: size_from("tokens", n)? },
+        StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: node(&id)? },
+        StoredRefusal::KeyEnded(id) => Refusal::KeyEnded { id: node(&id)? },
         StoredRefusal::Root(number) => root::refusal_from(number)?,
         StoredRefusal::Access(refusal) => access::refusal_from(refusal)?.into(),
     })

@@ -30,6 +30,7 @@ use crate::os::simulation;
 use crate::raft::codec::{self, CodecError};
 use crate::raft::machine::{Snapshot, SnapshotFile};
 use crate::raft::types::{Member, Types, Vote};
+use crate::storage::keyring::Keyring;
 use crate::storage::keys::Keys;
 use crate::tls::{Dialer, Lane};
 
@@ -162,6 +163,19 @@ fn garbled(error: &CodecError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(error))
 }
 
+/// Adds the keyring to a message with entries, unless this stream has already carried it.
+fn with_new_keys(
+    mut message: v1::RaftAppendRequest,
+    keys: &Keys,
+    last_ring: &mut Weak<Keyring>,
+) -> v1::RaftAppendRequest {
+    let ring = Arc::downgrade(&keys.ring());
+    if !message.entries.is_empty() && !ring.ptr_eq(last_ring) {
+        (message.keys, *last_ring) = (wire::carried_to(&keys.carried()), ring);
+    }
+    message
+}
+
 impl Peer {
     fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, Unreachable<Types>> {
         self.peers.client(&self.member, lane).map_err(|status| unreachable(&status))
@@ -249,12 +263,7 @@ impl RaftNetworkV2<Types> for Peer {
             let (keys, mut last_ring) = (Arc::clone(&peer.peers.keys), Weak::new());
             let messages = input.map(move |request| {
                 sent.sent();
-                let mut message = wire::append_to(&request);
-                let ring = Arc::downgrade(&keys.ring());
-                if !message.entries.is_empty() && !ring.ptr_eq(&last_ring) {
-                    (message.keys, last_ring) = (wire::carried_to(&keys.carried()), ring);
-                }
-                message
+                with_new_keys(wire::append_to(&request), &keys, &mut last_ring)
             });
             let call = client.append(peer.peers.own.request(peer.target, messages));
             let answers = call.await.map_err(|status| failed(&status))?.into_inner();
