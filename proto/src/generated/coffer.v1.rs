@@ -13194,6 +13194,9 @@ pub struct ProbeResponse {
     /// With the addresses at which this manager dials them. Absent for unknown callers.
     #[prost(message, optional, tag = "7")]
     pub membership: ::core::option::Option<MemberList>,
+    /// Those of `removed` whose node records were deleted as well.
+    #[prost(uint64, repeated, tag = "8")]
+    pub deleted: ::prost::alloc::vec::Vec<u64>,
 }
 /// The members of a committed Raft membership, with their peer keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

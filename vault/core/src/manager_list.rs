@@ -27,9 +27,11 @@ pub struct Statement {
 }
 
 impl ListedManager {
-    /// What a record says of a manager; nothing for one that has no place in Raft yet.
+    /// Returns what a record says of a manager. A promoted node is not listed until it is admitted:
+    /// before that it replaces its key, and workers could not follow the change.
     pub fn of(node: &Node) -> Option<Self> {
-        let raft_id = node.raft_id.filter(|_| node.role == Role::Manager)?;
+        let raft_id =
+            node.raft_id.filter(|_| node.role == Role::Manager && node.seat.peer_key.is_some())?;
         Some(Self { id: node.id, raft_id, addr: node.addr.clone(), keys: node.pins.clone() })
     }
 }

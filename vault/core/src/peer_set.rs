@@ -123,6 +123,8 @@ pub struct ProbeReply {
     pub has_leader: bool,
     /// Whether it has applied the removal of this manager.
     pub reports_removal: bool,
+    /// Whether it has no record of this node either, so that the node cannot become a worker.
+    pub reports_deletion: bool,
 }
 
 impl ProbeReply {
@@ -158,7 +160,8 @@ pub fn is_removal_certain(
     has_own_evidence: bool,
     other_voters: usize,
 ) -> bool {
-    let reports = replies.iter().filter(|reply| reply.reports_removal);
+    // A deleted node stays as it is, and tells the operator that it was removed.
+    let reports = replies.iter().filter(|reply| reply.reports_removal && !reply.reports_deletion);
     let witnesses = reports.filter_map(|reply| reply.peer).collect::<BTreeSet<_>>().len();
     witnesses >= 1 && has_own_evidence || witnesses >= 2 && has_majority(witnesses, other_voters)
 }

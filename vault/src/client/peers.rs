@@ -45,6 +45,7 @@ pub(crate) struct Probed {
     pub recovery_epoch: u32,
     pub has_leader: bool,
     pub removed: BTreeSet<u64>,
+    pub deleted: BTreeSet<u64>,
     pub rollovers: Vec<Rollover>,
     pub membership: MemberList,
 }
@@ -116,6 +117,7 @@ pub(crate) async fn probe(
         recovery_epoch: answer.recovery_epoch,
         has_leader: answer.has_leader,
         removed: answer.removed.into_iter().take(MANAGERS_TOLD_MAX).collect(),
+        deleted: answer.deleted.into_iter().take(MANAGERS_TOLD_MAX).collect(),
         rollovers: rollovers_from(&answer.rollovers),
         membership: members_from(answer.membership)?,
     })

@@ -146,18 +146,15 @@ impl Manager {
     async fn wait_for_others(&self, version: u32, deadline: Instant) -> Vec<String> {
         let mut last_response = Instant::now();
         loop {
-            let mut behind = Vec::new();
-            for (node_id, heard) in reports::ask_all(self).await {
-                match heard {
-                    Heard::Report(report) if report.lock_version >= version => continue,
-                    Heard::Report(_) => last_response = Instant::now(),
-                    Heard::Refusal | Heard::Silence => {}
-                }
-                behind.push(node_id);
+            let mut behind = reports::ask_all(self).await;
+            behind
+                .retain(|_, heard| !matches!(heard, Heard::Report(r) if r.lock_version >= version));
+            if behind.values().any(|heard| matches!(heard, Heard::Report(_))) {
+                last_response = Instant::now();
             }
             let deadline = deadline.min(last_response + LOCK_SILENCE_TIMEOUT);
             if behind.is_empty() || Instant::now() >= deadline {
-                return behind;
+                return behind.into_keys().collect();
             }
             sleep(POLL_INTERVAL).await;
         }

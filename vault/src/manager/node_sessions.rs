@@ -276,7 +276,8 @@ impl Sessions {
 
 /// The managers that can be reached.
 pub(crate) fn peers(state: &State) -> Arc<[Peer]> {
-    let managers = state.managers().filter(|node| !node.addr.is_empty());
+    let managers =
+        state.managers().filter(|node| !node.addr.is_empty() && node.seat.peer_key.is_some());
     let peer = |node: &Arc<Node>| Peer { node_id: node.id.to_string(), addr: node.addr.clone() };
     managers.take(MANAGERS_TOLD_MAX).map(peer).collect()
 }

@@ -171,6 +171,7 @@ impl Manager {
             has_later_epoch,
             has_leader: probed.has_leader,
             reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
+            reports_deletion: probed.deleted.contains(&own.raft_id),
         };
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
             self.learn(peer, addr, probed);

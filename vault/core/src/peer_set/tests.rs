@@ -67,9 +67,8 @@ fn a_removed_managers_offer_ends_with_its_removal() {
 #[test]
 fn a_reply_from_an_unknown_key_proves_nothing() {
     let reply = |peer| {
-        let (has_later_epoch, has_leader, reports_removal) = (true, true, true);
-        ProbeReply { addr: "a".into(), peer, has_later_epoch, has_leader, reports_removal }
-            .trusted_part()
+        let reply = ProbeReply { addr: "a".into(), peer, ..ProbeReply::default() };
+        ProbeReply { has_later_epoch: true, has_leader: true, ..reply }.trusted_part()
     };
     assert_eq!(exclusion(&[reply(Some(1))]), Some(Exclusion::Superseded("a".into())));
     assert_eq!(exclusion(&[reply(None)]), None);

@@ -46,7 +46,9 @@ impl Peers for Daemon {
         for member in &mut membership.members {
             member.addr = manager.dialer().address_of(member.id.as_str()).unwrap_or_default();
         }
+        let deleted = removed.iter().filter(|(id, _)| view.state.node(*id).is_none());
         Ok(Response::new(v1::ProbeResponse {
+            deleted: deleted.map(|(_, raft_id)| *raft_id).collect(),
             node_id: own.node.to_string(),
             addr: manager.probed_address(),
             recovery_epoch: own.recovery_epoch,

@@ -9,6 +9,7 @@ use super::*;
 use crate::command::{Issued, ManagerPlace, NodeUpdate, UseEpoch};
 use crate::feature::RIGHTS;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, REMOVED_KEPT_SECS};
+use crate::manager_list::ListedManager;
 use crate::node::{Described, Engine, Machine, Node, NodeStatus};
 use crate::pending_actions::PendingActions;
 use crate::root::NodeTrust;
@@ -106,6 +107,16 @@ fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, None);
     state.run(61, at(31, Action::UpdateNode(change(3, Role::Manager))));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(61));
+}
+
+#[test]
+fn workers_are_not_told_of_a_manager_until_it_is_admitted() {
+    let mut state = managers(2);
+    let listed = |state: &State| ListedManager::of(state.node(node_id(3)).unwrap());
+    assert_eq!(listed(&state), None);
+    let admit = SeatChange::Admit { replaces: None, key: KeyPin([1; 32]) };
+    state.run(60, at(30, seat_change(&state, node_id(3), admit)));
+    assert!(listed(&state).is_some());
 }
 
 #[test]
