@@ -3,6 +3,8 @@
 use openraft::{Config, SnapshotPolicy};
 use vault_core::id::ClusterId;
 
+use crate::os::simulation::simulation;
+
 pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
     let config = Config {
         cluster_name: cluster.to_string(),
@@ -19,7 +21,8 @@ pub(super) fn config(cluster: &ClusterId) -> Result<Config, String> {
         // Without it, one manager that is still reached keeps a leader without a majority alive for it.
         quorum_loss_probe_interval: Some(1_600),
         // A follower whose disk was replaced by an older copy catches up instead of staying behind.
-        allow_log_reversion: Some(true),
+        // Simulated disks are never replaced, so there a shorter log means a lost flush.
+        allow_log_reversion: Some(simulation().is_none()),
         max_payload_entries: 4_096,
         snapshot_policy: SnapshotPolicy::Never,
         // Nor may Raft purge by itself, a thousand entries behind each snapshot: `housekeeping` keeps by bytes, and

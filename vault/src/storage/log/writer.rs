@@ -479,8 +479,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes files that may hold something under an older disk key. Used again, they would keep it for a
-    /// long time behind what is written anew.
+    /// Removes spare files that may hold data under an older disk key: reuse would preserve it.
     fn forget_old_keys(&mut self) -> Result<(), Fault> {
         if self.key.disk_key.newest() == 0 {
             return Ok(());

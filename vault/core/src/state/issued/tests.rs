@@ -183,6 +183,7 @@ fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
     let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
     state.run(4, at_secs(NOW_SECS + 1, Action::ReportNodes(heard)));
     assert!(serials(&state).is_empty());
+    state.run(5, at_secs(NOW_SECS + 2, Action::ReportNodes(Vec::new())));
     demote(&mut state, 5, node_id(3));
     assert_eq!(serials(&state), std::slice::from_ref(&manager));
     let end_secs = NOW_SECS + 90 * DAY_SECS;
