@@ -1,11 +1,12 @@
 //! Leaving a cluster: first out of the managers, then everything of it is deleted here.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vault_core::command::{Action, NodeUpdate};
-use vault_core::limits::REPORT_PATIENCE;
+use vault_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
 use vault_core::node::{NodeStatus, Role};
 use vault_core::peer_set::ProbeReply;
 use vault_core::roster::{Obstacle, has_majority};
@@ -18,6 +19,8 @@ use crate::storage::home;
 
 /// How long a manager looks for a leader before it leaves without the others' knowledge.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the last manager stays for those that were removed while it waited.
+const LINGER: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why this node does not leave. The texts are Swarm's.
@@ -125,9 +128,14 @@ async fn refusal(manager: &Manager) -> LeaveError {
 /// Has this manager removed from Raft, and returns whether that was confirmed. Fails rather than
 /// take the majority away from a cluster that works.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
+    let peers = manager.peer_addresses();
     let is_requested = tokio::select! {
         biased;
-        () = until_alone(manager) => return Ok(true),
+        () = until_alone(manager) => {
+            // A manager that leaves at the same time can learn of its removal only from this one.
+            timeout(LINGER, until_silent(manager, peers)).await.ok();
+            return Ok(true);
+        }
         requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => requested.is_ok(),
         () = excluded(manager) => return Ok(true),
     };
@@ -144,6 +152,13 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
 /// Returns once this is the only voter. The others may be leaving at the same time.
 async fn until_alone(manager: &Manager) {
     while !manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Returns once no manager answers at any of these addresses.
+async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
+    while !manager.probe_all(addresses.clone(), PROBE_TIMEOUT).await.is_empty() {
         sleep(CHECK_EVERY).await;
     }
 }
