@@ -174,7 +174,8 @@ fn a_task_goes_on_under_a_locked_manager_and_ends_when_that_leaves() {
         format!("{tasks}{:?}", node.coffer(&["service", "logs", "web"]))
     };
     assert!(before.is_some() && now == before, "{before:?} is {now:?} now: {}", told());
-    node.coffer(&["swarm", "leave", "--force"]).said();
+    let left = node.coffer(&["swarm", "leave", "--force"]);
+    assert!(left.code == Some(0) && left.stderr.contains("No other manager was"), "{left:?}");
     wait_until("the task has ended", || runs().is_none());
     supervisor.end();
     node.assert_nothing_runs();
