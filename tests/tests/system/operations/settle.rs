@@ -173,12 +173,15 @@ impl Cluster<'_> {
         };
         let known = &self.episode.managers;
         let unchanged = known.iter().filter(is_unchanged).count();
+        // A worker needs one manager that it knows. A former manager needs most of them as witnesses.
+        let is_worker = status["SessionThrough"].is_string();
+        let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= known.len() };
         if list(status, "Warnings").iter().any(|one| text(one, "Cure").contains("swarm leave")) {
             Some("left as its status advised")
         } else if self.episode.has_compromised_root {
             Some("left after missing a compromised rotation")
-        } else if !known.is_empty() && unchanged * 2 <= known.len() {
-            Some("left after most managers it knew had changed")
+        } else if !known.is_empty() && has_too_few {
+            Some("left after the managers it knew had changed")
         } else {
             None
         }
