@@ -45,12 +45,16 @@ fn the_simulation_finds_bugs() {
     let mut found_by = 0;
     for (bug, first, words) in ALWAYS.iter().chain(at_leisure) {
         let start = Instant::now();
-        let found = (*first..=SEEDS).find_map(|seed| Some((seed, child(seed, Some(bug)).err()?)));
+        // A bug may also break a seed in another way, which does not count.
+        let shows_it = |seed| {
+            let said = child(seed, Some(bug)).err()?;
+            let line = said.lines().find(|line| words.iter().any(|one| line.contains(one)))?;
+            Some((seed, line.to_owned()))
+        };
+        let found = (*first..=SEEDS).find_map(shows_it);
         let took = start.elapsed();
-        let (seed, said) = found.unwrap_or_else(|| panic!("{SEEDS} seeds do not find {bug}"));
-        let line = said.lines().find(|line| words.iter().any(|one| line.contains(one)));
-        let line =
-            line.unwrap_or_else(|| panic!("{bug}: seed {seed} says none of {words:?}: {said}"));
+        let (seed, line) =
+            found.unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {words:?}"));
         println!("{bug}: found by seed {seed} after {took:.1?}: {line}");
         found_by = found_by.max(seed);
     }
