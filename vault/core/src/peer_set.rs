@@ -114,6 +114,7 @@ impl PeerSet {
 
 /// A reply to a probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a peer reports")]
 pub struct ProbeReply {
     pub addr: String,
     /// The Raft ID of the peer, if it proved a known key or a successor of one.
