@@ -2,9 +2,9 @@
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::run;
 
@@ -12,12 +12,16 @@ use crate::run;
 pub(crate) const SEEDS: u64 = 6;
 /// The seed that is run twice.
 const TWICE: u64 = 20;
+/// A task that retries without sleeping stops simulated time, so the run would never end.
+const SPINS_AFTER: Duration = Duration::from_mins(15);
 
 #[test]
 fn one_seed() {
     let Some(seed) = number("COFFER_SIM_SEED") else { return };
     // A thread of its own: the test's own thread may have drawn already.
-    let ended = thread::spawn(move || run::run(seed)).join().expect("the run does not panic");
+    let (done, result) = mpsc::channel();
+    thread::spawn(move || done.send(run::run(seed)).ok());
+    let ended = result.recv_timeout(SPINS_AFTER).expect("the run neither panics nor spins");
     let run::Ended { digest, lines, simulated, calls, commands, wrong } = ended;
     println!(
         "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"

@@ -288,17 +288,21 @@ impl Consensus {
             if may_be_done && command.request.is_none() || Instant::now() + RETRY > deadline {
                 break;
             }
-            self.pause().await;
+            self.pause().await?;
         }
         Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
     }
 
-    /// Waits a moment before the next try: until somebody else leads, at best.
-    async fn pause(&self) {
+    /// Waits a moment before the next try, or until the leader changes. Fails if Raft has stopped,
+    /// because the wait would then end at once and the caller would spin.
+    async fn pause(&self) -> Result<(), ProposeError> {
         let mut metrics = self.raft.server_metrics();
         let leader = metrics.borrow_watched().current_leader;
         let changed = metrics.wait_until(|now| now.current_leader != leader);
-        Box::pin(timeout(RETRY, changed)).await.ok();
+        match Box::pin(timeout(RETRY, changed)).await {
+            Ok(Err(_)) => Err(ProposeError::Stopped),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
     }
 
     async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), TryError> {
@@ -386,7 +390,7 @@ impl Consensus {
             match timeout_at(deadline, self.catch_up_once()).await {
                 Ok(Ok(())) => return Ok(self.applied_index()),
                 Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
-                Ok(Err(_)) if Instant::now() + RETRY < deadline => self.pause().await,
+                Ok(Err(_)) if Instant::now() + RETRY < deadline => self.pause().await?,
                 Ok(Err(_)) | Err(_) => return Err(self.unanswered()),
             }
         }
