@@ -11,6 +11,7 @@ mod list;
 mod newline;
 pub(crate) mod rotate;
 mod versions;
+mod wait;
 
 use std::path::Path;
 

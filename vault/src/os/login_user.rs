@@ -1,0 +1,51 @@
+//! Finds the user who logged in, behind a process that may have become root since.
+
+use std::fs;
+use std::sync::Arc;
+
+use vault_core::attribution::Note;
+use zeroize::Zeroizing;
+
+/// Returns the name of a local caller's login user, or nothing if that is root or unknown.
+///
+/// The kernel's login ID survives `sudo` and `su`. Where no login has set it, root's `SUDO_UID`
+/// is trusted, since root could forge either.
+pub(crate) fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
+    let login_id = || fs::read_to_string(format!("/proc/{}/loginuid", pid?)).ok()?.parse().ok();
+    let by_sudo = || sudo_uid(&Zeroizing::new(fs::read(format!("/proc/{}/environ", pid?)).ok()?));
+    let is_user = |id: &u32| ![0, u32::MAX].contains(id);
+    let user = login_id().filter(is_user).or_else(|| if uid == 0 { by_sudo() } else { Some(uid) });
+    let user = user.filter(is_user)?;
+    // A directory service could block the caller, so its users are recorded by number.
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    Some(
+        name_in(&users, user)
+            .map_or_else(|| user.to_string().into(), |name| Note::new(name).as_str().into()),
+    )
+}
+
+fn sudo_uid(environment: &[u8]) -> Option<u32> {
+    let value =
+        environment.split(|byte| *byte == 0).find_map(|one| one.strip_prefix(b"SUDO_UID="))?;
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+fn name_in(users: &str, uid: u32) -> Option<&str> {
+    users.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse() == Ok(uid)).then_some(name)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_are_found_by_number() {
+        let users = "root:x:0:0::/root:/bin/sh\nlea:x:1000:7::/home/lea:/bin/sh\n";
+        assert_eq!([1000, 7].map(|uid| name_in(users, uid)), [Some("lea"), None]);
+        assert_eq!(sudo_uid(b"A=SUDO_UID=1\0SUDO_UID=1000\0"), Some(1000));
+    }
+}
