@@ -256,9 +256,6 @@ pub(crate) enum SwarmCommand {
         /// Lock managers: each needs the unlock key after a restart
         #[arg(long)]
         autolock: bool,
-        /// Serve volumes of secrets to this node's Docker Engine, also after restarts
-        #[arg(long, conflicts_with = "force_new_cluster")]
-        volumes: bool,
         #[command(flatten)]
         settings: SwarmSettingsArgs,
         /// Who signs certificates: protocol=cfssl,url=URL,cacert=FILE. May be given more than once

@@ -240,17 +240,11 @@ impl Client {
         &self,
         advertise_addr: String,
         autolock: bool,
-        volumes: bool,
         settings: &SwarmSettingsArgs,
     ) -> Result<Initialized, CallError> {
         let settings = Some(swarm_settings(settings));
-        let request = v1::InitRequest {
-            advertise_addr,
-            autolock,
-            volumes,
-            settings,
-            ..v1::InitRequest::default()
-        };
+        let request =
+            v1::InitRequest { advertise_addr, autolock, settings, ..v1::InitRequest::default() };
         initialized(self.ask(self.swarm().init(request)).await?, autolock)
     }
 

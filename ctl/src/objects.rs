@@ -11,9 +11,6 @@ use std::num::NonZeroU64;
 use zeroize::Zeroizing;
 
 use crate::plaintext::Plaintext;
-pub(crate) use proto::v1::{
-    Canary, Holder, LaggingHolder, RollbackStep, VolumeConsumer, VolumeStatus,
-};
 pub(crate) use task::LogLine;
 pub(crate) use task::Task;
 pub(crate) use vault_core::task::TaskState;
@@ -190,22 +187,10 @@ pub(crate) struct Versioned {
     pub(crate) driver: String,
     /// Oldest first; empty in a list.
     pub(crate) versions: Vec<Version>,
-    /// Who holds which version: one entry for each version and service.
+    /// Whose tasks hold which version, by version.
     pub(crate) holders: Vec<Holder>,
-    pub(crate) rollout: Rollout,
     /// A config's current value. No call ever answers with a secret's.
     pub(crate) data: Vec<u8>,
-}
-
-/// How far an object's versions have spread. Empty in a list.
-#[derive(Default)]
-pub(crate) struct Rollout {
-    pub(crate) current: u32,
-    /// The running canary, or else the last one.
-    pub(crate) canary: Option<Canary>,
-    pub(crate) lagging: Vec<LaggingHolder>,
-    /// Reasons why holders may be missing.
-    pub(crate) blind_spots: Vec<String>,
 }
 
 /// What new objects have in common.
@@ -219,6 +204,13 @@ pub(crate) struct Traits {
     pub(crate) driver: String,
     /// Seconds; 0 for never.
     pub(crate) driver_refresh: u32,
+}
+
+/// Tasks of one service that hold one version.
+pub(crate) struct Holder {
+    pub(crate) version: u32,
+    pub(crate) service: String,
+    pub(crate) tasks: u64,
 }
 
 /// What is known of one value.

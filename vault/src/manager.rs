@@ -42,7 +42,7 @@ use pki::rotation::Generation;
 use vault_core::access::Rights;
 use vault_core::attribution::Note;
 use vault_core::cluster::Cluster;
-use vault_core::command::{Action, Actor, Command, Outcome, Refusal, RolledBack};
+use vault_core::command::{Action, Actor, Command, Outcome, Refusal};
 use vault_core::feature::{self, LevelTooLow};
 use vault_core::growth::NoRoom;
 use vault_core::id::{NodeId, ObjectId};
@@ -56,7 +56,6 @@ use vault_core::template::TemplateError;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
 use vault_core::versioned::{Class, Version};
-use vault_core::volume::VolumeInUse;
 use vault_memory::{GuardError, Guarded};
 
 use crate::audit::{Audit, Audited, Settings};
@@ -158,8 +157,6 @@ pub enum CallError {
     Service(#[from] ChangeError),
     #[error(transparent)]
     Spec(#[from] SpecError),
-    #[error(transparent)]
-    VolumeInUse(#[from] VolumeInUse),
 }
 
 /// Who asks, and whether the same request may come twice.
@@ -191,7 +188,7 @@ pub struct Limits {
 }
 
 /// What a change gave.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
     /// The log index of the change.
     pub index: u64,
@@ -199,22 +196,18 @@ pub struct Changed {
     pub objects: Vec<ObjectId>,
     /// Of new versions, in the same order.
     pub numbers: Vec<u32>,
-    /// The effects of a rollback, in the same order.
-    pub rolled_back: Vec<RolledBack>,
 }
 
 impl Changed {
     /// By what came of the command at an index.
     fn of(index: u64, outcome: Outcome) -> Result<Self, CallError> {
-        let mut changed = Self { index, ..Self::default() };
-        match outcome {
-            Outcome::Done => {}
-            Outcome::Created(objects) => changed.objects = objects,
-            Outcome::Rotated(all) => (changed.objects, changed.numbers) = all.into_iter().unzip(),
-            Outcome::RolledBack(steps) => changed.rolled_back = steps,
+        let (objects, numbers) = match outcome {
+            Outcome::Done => (Vec::new(), Vec::new()),
+            Outcome::Created(objects) => (objects, Vec::new()),
+            Outcome::Rotated(versions) => versions.into_iter().unzip(),
             Outcome::Refused(refusal) => return Err(refusal.into()),
-        }
-        Ok(changed)
+        };
+        Ok(Self { index, objects, numbers })
     }
 }
 

@@ -27,7 +27,6 @@ use crate::codec::WipingCodec;
 use crate::limits::PAGES_MAX;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::objects::Change;
-use crate::objects::RollbackStep;
 use crate::objects::Rotation;
 use crate::objects::Traits;
 use crate::objects::Versioned;
@@ -154,19 +153,14 @@ impl Client {
         self.change(class, "Activate", v1::ActivateValuesRequest { values }).await
     }
 
-    /// Rolls back all objects or none, and returns what happened to each.
+    /// Makes the versions before the current ones current again, of all or none.
     pub(crate) async fn rollback_secrets(
         &self,
         class: Class,
         references: &[String],
-    ) -> Result<Vec<RollbackStep>, CallError> {
-        let request = v1::RollbackValuesRequest { references: references.to_vec() };
-        let answer: v1::RollbackValuesResponse = self.call(class, "Rollback", request).await?;
-        if answer.steps.len() == references.len() {
-            Ok(answer.steps)
-        } else {
-            Err(not_understood("it does not say what was rolled back"))
-        }
+    ) -> Result<(), CallError> {
+        let references = references.to_vec();
+        self.change(class, "Rollback", v1::RollbackValuesRequest { references }).await
     }
 
     pub(crate) async fn destroy_version(

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use crate::args;
 use crate::args::Shell;
 use crate::client::Client;
+use crate::commands::volume::is_volume;
 use crate::complete;
 use crate::complete::Kind;
 use crate::complete::Next;
@@ -74,7 +75,7 @@ async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
         Kind::Node => Ok(client.nodes().await?.into_iter().map(|node| node.hostname).collect()),
         Kind::Service | Kind::Volume => {
             let mut services = client.list_services().await?;
-            services.retain(|service| service.spec.is_volume() == (kind == Kind::Volume));
+            services.retain(|service| kind == Kind::Service || is_volume(service));
             Ok(services.into_iter().map(|service| service.spec.name.to_string()).collect())
         }
         Kind::Stack => {

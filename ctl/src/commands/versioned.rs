@@ -11,7 +11,6 @@ mod list;
 mod newline;
 pub(crate) mod rotate;
 mod versions;
-mod wait;
 
 use std::path::Path;
 

@@ -297,8 +297,7 @@ fn tmpfs(files: &[fusefs::File]) -> OwnedFd {
         let modified = std::time::UNIX_EPOCH + since;
         fs::File::open(&path).unwrap().set_modified(modified).unwrap();
     }
-    rustix::mount::fsconfig_set_flag(context.as_fd(), "ro").unwrap();
-    rustix::mount::fsconfig_reconfigure(context.as_fd()).unwrap();
+    vault_memory::sys::close_to_writers(tree.as_fd()).unwrap();
     tree
 }
 

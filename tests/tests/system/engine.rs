@@ -1,7 +1,6 @@
 //! A stock Docker Engine as a worker of managers that run `cofferd`: it speaks as it always does.
 
 mod client;
-mod consumers;
 mod images;
 mod import;
 mod mixed;

@@ -14,7 +14,6 @@ mod engine;
 mod faults;
 mod golden;
 mod hostile;
-mod kernels;
 mod lock;
 mod metrics;
 mod operations;

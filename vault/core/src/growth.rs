@@ -90,8 +90,6 @@ impl State {
             | Action::DestroyVersion(..)
             | Action::RemoveService(_)
             | Action::ChangeTasks(_)
-            | Action::EndCanary(_)
-            | Action::ReportVolumes(..)
             | Action::ReportTasks(..)
             | Action::WantEpochAfter(_)
             | Action::UseEpoch(_)

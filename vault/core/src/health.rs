@@ -1,7 +1,5 @@
 //! What somebody should look at: facts in, warnings out, each with its cure.
 
-mod delivery;
-
 use std::collections::BTreeMap;
 
 use pki::validity::Validity;
@@ -18,7 +16,6 @@ use crate::limits::{
 use crate::peer_set::Exclusion;
 use crate::roster::{Obstacle, Roster};
 use crate::schedule::ServiceTroubles;
-use crate::state::DeliveryTroubles;
 use crate::time::{Civil, Timestamp};
 
 /// How the warning of a missing leader begins: `coffer` knows it by that.
@@ -102,7 +99,6 @@ pub struct Facts {
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
-    pub delivery: DeliveryTroubles,
     /// What other managers warn of that is to be seen there alone: their `own_warnings`.
     pub told: Vec<Warning>,
 }
@@ -156,7 +152,6 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
     services(&facts.services, &mut all);
-    delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);
     own.extend(facts.told.iter().cloned());
     own.sort_by(|one, other| one.text.cmp(&other.text));

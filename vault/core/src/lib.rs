@@ -52,7 +52,6 @@ pub mod reason;
 pub mod recovery;
 pub mod renewal;
 pub mod request;
-pub mod rollout;
 pub mod root;
 pub mod roster;
 pub mod schedule;

@@ -69,9 +69,6 @@ pub(super) fn of_manager_call(error: &manager::CallError) -> Status {
         manager::CallError::Level(error) => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
-        manager::CallError::VolumeInUse(error) => {
-            Status::new(Code::FailedPrecondition, error.to_string())
-        }
         manager::CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
         manager::CallError::Template(error) => {
             Status::new(Code::InvalidArgument, error.to_string())

@@ -6,7 +6,6 @@ pub(super) mod audit_scan;
 mod backup;
 mod certificates;
 mod events;
-mod holders;
 mod login;
 pub(crate) mod logs;
 mod nodes;

@@ -14,10 +14,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
+use fusefs::{File, OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
 use parking_lot::{Condvar, Mutex};
 use vault_core::id::{ObjectId, ServiceId, TaskId};
-use vault_core::task::Held;
 use vault_core::time::Timestamp;
 use vault_core::token_bucket::{Rate, TokenBucket};
 
@@ -68,10 +67,6 @@ pub struct What {
     /// Empty for several.
     pub program: String,
     pub is_refused: bool,
-    /// A reader outside the task, as in `container web-1` or `unit shop.service`. Usually empty.
-    pub reader: String,
-    /// Set if this is no open, but the reason why opens may be missing.
-    pub gap: String,
 }
 
 /// The way to the records. Copies lead to the same ones.
@@ -107,14 +102,6 @@ struct ServiceLines {
 }
 
 impl What {
-    /// Creates an admitted open by an unknown process, of a version that a task has.
-    pub(crate) fn new((task, service): (TaskId, ServiceId), held: Held) -> Self {
-        let (object, version) = (held.object.to_string(), held.version.into());
-        let (program, reader, gap) = Default::default();
-        let (service, pid, uid) = (Some(service), 0, SEVERAL_USERS);
-        Self { task, service, object, version, pid, uid, program, is_refused: false, reader, gap }
-    }
-
     /// What it has in common with other opens of the task.
     fn of_several(self) -> Self {
         Self { pid: 0, uid: SEVERAL_USERS, program: String::new(), ..self }
@@ -122,7 +109,7 @@ impl What {
 }
 
 impl Waiting {
-    fn count(&mut self, at: Timestamp, mut what: What, opens: u64) {
+    fn count(&mut self, at: Timestamp, mut what: What) {
         let lines = self.lines.entry(what.task).or_default();
         if !self.counted.contains_key(&what) && *lines >= TASK_LINES {
             what.pid = 0;
@@ -148,7 +135,7 @@ impl Waiting {
             }
         }
         let (_, times) = counted.entry(what).or_insert((at, 0));
-        *times += opens;
+        *times += 1;
     }
 
     /// What is to be written now, oldest first.
@@ -173,14 +160,8 @@ impl Waiting {
     }
 }
 
-/// Returns the program that a process runs, or nothing if the process is gone.
-pub(crate) fn program_of(pid: u32) -> String {
-    let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    shortened(&program.to_string_lossy())
-}
-
 /// A program's path without what would make a line long.
-pub(crate) fn shortened(program: &str) -> String {
+fn shortened(program: &str) -> String {
     let mut short = String::new();
     for letter in program.chars().map(|one| if one.is_control() { '?' } else { one }) {
         if short.len() + letter.len_utf8() > PROGRAM_BYTES_MAX {
@@ -220,22 +201,21 @@ impl OpenLog {
         writer.and_then(|writer| writer.join().ok());
     }
 
-    /// Records that opens of these versions may be missing, and why.
-    pub(crate) fn gaps(&self, of: (TaskId, ServiceId), versions: &[Held], reason: &str) {
-        for held in versions {
-            self.record(What { gap: reason.to_owned(), ..What::new(of, *held) });
-        }
+    /// A process outside the task was given one of its files, as it may be.
+    pub(crate) fn given(&self, task: TaskId, file: &File, pid: u32, uid: u32) {
+        let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+        let program = shortened(&program.to_string_lossy());
+        let readers = self.0.readers.lock();
+        let service = readers.values().find(|(reader, _)| *reader == task).and_then(|one| one.1);
+        drop(readers);
+        let (object, version) = (file.object.clone(), file.version);
+        self.record(What { task, service, object, version, pid, uid, program, is_refused: false });
     }
 
-    pub(crate) fn record(&self, what: What) {
-        self.record_earlier(clock::now(), what, 1);
-    }
-
-    /// Records equal opens, of which the first was at an earlier time.
-    pub(crate) fn record_earlier(&self, at: Timestamp, what: What, opens: u64) {
+    fn record(&self, what: What) {
         let mut waiting = self.0.waiting.lock();
         let is_first = waiting.is_idle();
-        waiting.count(at, what, opens);
+        waiting.count(clock::now(), what);
         drop(waiting);
         if is_first {
             self.0.changed.notify_one();
@@ -289,19 +269,7 @@ impl Opens for Teller {
         // The last of a task that is just over.
         let Some((task, service)) = reader else { return Recorded::Kept };
         let program = shortened(&program);
-        let (reader, gap) = Default::default();
-        self.log.record(What {
-            task,
-            service,
-            object,
-            version,
-            pid,
-            uid,
-            program,
-            is_refused,
-            reader,
-            gap,
-        });
+        self.log.record(What { task, service, object, version, pid, uid, program, is_refused });
         Recorded::Kept
     }
 

@@ -13,7 +13,7 @@ use vault_core::limits::HEALTH_READ_TIMEOUT;
 use vault_core::node::{Node, NodeStatus};
 use vault_core::roster::Roster;
 use vault_core::schedule::{ServiceTroubles, troubles};
-use vault_core::state::{DeliveryTroubles, State};
+use vault_core::state::State;
 
 use crate::client::peers::Report;
 use crate::manager::Manager;
@@ -52,7 +52,6 @@ impl ClusterHealth {
         // Without a leader nobody records what tasks do.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
-            health.facts.delivery = health.view.state.delivery_troubles(clock::now());
         }
         health
     }
@@ -128,7 +127,6 @@ impl ClusterHealth {
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),
-            delivery: DeliveryTroubles::default(),
             told: told(answers),
         };
         Self { view, standing, managers, facts }

@@ -91,7 +91,6 @@ impl Daemon {
         root.flush()?;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
-            volumes.disable();
         }
         manager::remove_draft(home)?;
         self.locked.set(false);

@@ -13,7 +13,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::objects::Change;
 use crate::objects::Labels;
-use crate::objects::RollbackStep;
 use crate::out;
 use vault_core::versioned::Class;
 
@@ -44,17 +43,14 @@ fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
     }
 }
 
-/// Aborts the canary of each object, or makes its previous version current: all or none.
+/// Makes the version before the current one of each current again: all or none.
 pub(super) async fn roll_back(
     host: &Host,
     class: Class,
     references: &[String],
 ) -> Result<(), Failure> {
-    let steps = Client::connect(host).await?.rollback_secrets(class, references).await?;
-    let line = |(name, RollbackStep { from, to, was_canary })| {
-        format!("{name}: v{from} -> v{to}{}", if was_canary { " (canary aborted)" } else { "" })
-    };
-    print(&references.iter().zip(steps).map(line).collect::<Vec<_>>())
+    Client::connect(host).await?.rollback_secrets(class, references).await?;
+    print(references)
 }
 
 /// How sure somebody is that a version is to go.

@@ -82,14 +82,14 @@ exec env -i container=test /lib/systemd/systemd
 "#;
 
 /// A clean Debian with the packages in `/media`.
-pub(super) struct Machine {
+struct Machine {
     scratch: Scratch,
     keeper: Child,
 }
 
 impl Machine {
     /// Boots one. `None`, said aloud, where none can run.
-    pub(super) fn for_test() -> Option<Self> {
+    fn for_test() -> Option<Self> {
         if !is_root() {
             skipped("a systemd of its own needs root");
             return None;
@@ -132,7 +132,7 @@ impl Machine {
     }
 
     /// Runs a line of a shell inside.
-    pub(super) fn try_run(&self, line: &str) -> Run {
+    fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut enter = clean(Path::new("nsenter"));
         enter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
@@ -141,7 +141,7 @@ impl Machine {
 
     /// The same for one that has to go well. Gives what it printed.
     #[track_caller]
-    pub(super) fn run(&self, line: &str) -> String {
+    fn run(&self, line: &str) -> String {
         let run = self.try_run(line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run.stdout

@@ -3,7 +3,6 @@
 
 mod alone;
 mod audit;
-mod delivery;
 mod disks;
 mod doctor;
 mod forced;

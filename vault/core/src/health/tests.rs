@@ -19,7 +19,6 @@ fn healthy() -> Facts {
         hostname: "a".into(),
         has_leader: true,
         has_failed_read: false,
-        delivery: DeliveryTroubles::default(),
         missing: Vec::new(),
         exclusion: None,
         roster: Roster::default(),

@@ -232,7 +232,6 @@ impl State {
         }
         let mut needed = self.pins(object);
         needed.extend(self.holders(object.id).map(|holder| holder.version));
-        needed.extend(self.consumed_versions(object.id));
         let on_their_way = self.on_their_way(object);
         let limit = object.limit;
         object.drop_old(limit, |number| needed.contains(&number) || on_their_way.contains(&number));
@@ -258,7 +257,7 @@ impl State {
     }
 
     /// Services whose tasks have something of the object, gone ones among them.
-    pub(super) fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
+    fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
         let granted = self.services_granted(object).map(|service| service.id);
         granted.chain(self.holders(object).map(|holder| holder.service)).collect()
     }
@@ -308,14 +307,7 @@ impl State {
             .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
             .collect();
         if holders.is_empty() {
-            if !self.consumed_versions(object.id).any(|version| version == number) {
-                return Ok(());
-            }
-            let (kind, name) = (class.into(), object.name.clone());
-            let why = format!(
-                "held by a container or a systemd unit: see 'coffer {class} versions {name}', or use --force"
-            );
-            return Err(Refusal::VersionNeeded { kind, name, number, why });
+            return Ok(());
         }
         holders.sort_by(|a, b| a.service.cmp(&b.service));
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);

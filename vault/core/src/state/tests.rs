@@ -30,7 +30,6 @@ mod rights;
 mod roots;
 mod services;
 mod tokens;
-mod volumes;
 
 pub(crate) fn entropy(n: u8) -> [u8; ENTROPY_BYTES] {
     [n; ENTROPY_BYTES]

@@ -18,20 +18,6 @@ pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// Waits before it asks again.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
 
-/// How long a container may take to stop and start, its own grace period included.
-const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// A container that has volumes of one driver.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VolumeUser {
-    pub id: String,
-    pub name: String,
-    pub volumes: Vec<String>,
-    /// As the engine says it: `running`, `exited` and so on.
-    pub state: String,
-    pub labels: Value,
-}
-
 /// The way to it.
 #[derive(Debug, Clone)]
 pub struct Engine {
@@ -57,7 +43,7 @@ impl Engine {
     }
 
     /// Sends a signal to the first process of a container. One that is over is not to be signalled.
-    pub(crate) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
+    pub(super) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
         self.local.ask(Method::POST, &path, None).await.map(drop)
     }
@@ -89,22 +75,9 @@ impl Engine {
         }
     }
 
-    /// Returns the engine's description of a container.
-    pub(crate) async fn inspect(&self, container: &str) -> Result<Value, LocalError> {
-        self.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await
-    }
-
-    /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
-    pub(crate) async fn order(&self, container: &str, verb: &str) -> Result<(), LocalError> {
-        let path = format!("/containers/{container}/{verb}");
-        self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
-    }
-
-    /// Lists the containers, running or not, that have volumes of a driver.
-    ///
-    /// Asking makes the engine load the driver, and Docker Swarm places containers with such
-    /// volumes only where it is loaded.
-    pub(crate) async fn users_of(&self, driver: &str) -> Result<Vec<VolumeUser>, LocalError> {
+    /// Who has volumes of a driver now: the names of the volume and of a running container. An engine that is asked for them
+    /// loads the driver, and a Docker Swarm places containers with such volumes only where it is loaded.
+    pub(crate) async fn users_of(&self, driver: &str) -> Result<Vec<(String, String)>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", quoted(&filters));
         let known = self.local.ask(Method::GET, &path, None).await?;
@@ -114,7 +87,7 @@ impl Engine {
             return Ok(Vec::new());
         }
         let filters = json!({"volume": names}).to_string();
-        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
+        let path = format!("/containers/json?filters={}", quoted(&filters));
         Ok(users(&self.local.ask(Method::GET, &path, None).await?, driver))
     }
 
@@ -141,23 +114,20 @@ impl Engine {
     }
 }
 
-/// Finds the containers in a list that have volumes of a driver.
-fn users(containers: &Value, driver: &str) -> Vec<VolumeUser> {
-    let user = |container: &Value| {
-        let names = container["Names"].as_array()?.iter().filter_map(Value::as_str);
-        // A link from another container is a second name, below that container's.
+/// The volumes of a driver in a list of containers, each with the name of the container.
+fn users(containers: &Value, driver: &str) -> Vec<(String, String)> {
+    let mut users = Vec::new();
+    for container in containers.as_array().into_iter().flatten() {
+        let names = container["Names"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        // Others have a link to it, which is a name behind theirs.
         let mut names = names.filter_map(|name| name.strip_prefix('/'));
-        let mounts = container["Mounts"].as_array()?.iter().filter(|one| one["Driver"] == driver);
-        let user = VolumeUser {
-            id: container["Id"].as_str()?.to_owned(),
-            name: names.find(|name| !name.contains('/'))?.to_owned(),
-            volumes: mounts.filter_map(|one| one["Name"].as_str()).map(str::to_owned).collect(),
-            state: container["State"].as_str()?.to_owned(),
-            labels: container["Labels"].clone(),
-        };
-        Some(user).filter(|user| !user.volumes.is_empty())
-    };
-    containers.as_array().into_iter().flatten().filter_map(user).collect()
+        let name = names.find(|name| !name.contains('/')).unwrap_or_default();
+        let mounts = container["Mounts"].as_array().into_iter().flatten();
+        let volumes = mounts.filter(|mount| mount["Driver"] == driver);
+        let volumes = volumes.filter_map(|mount| mount["Name"].as_str());
+        users.extend(volumes.map(|volume| (volume.to_owned(), name.to_owned())));
+    }
+    users
 }
 
 #[cfg(test)]
@@ -170,14 +140,13 @@ mod tests {
         let other = json!({"Type": "volume", "Name": "data", "Driver": "local"});
         let bind = json!({"Type": "bind", "Source": "/srv"});
         let containers = json!([
-            {"Id": "1", "State": "running", "Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
-            {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, other]},
-            {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [ours]},
+            {"Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
+            {"Names": ["/none"], "Mounts": [bind, other]},
+            {"Names": ["/api"], "Mounts": [ours]},
         ]);
-        let found = users(&containers, "coffer");
-        let found: Vec<_> =
-            found.iter().map(|one| (one.name.as_str(), one.volumes.concat())).collect();
-        assert_eq!(found, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
+        let expected = [("shop", "web.1.x"), ("shop", "api")];
+        let expected = expected.map(|(volume, name)| (volume.to_owned(), name.to_owned()));
+        assert_eq!(users(&containers, "coffer"), expected);
         assert!(users(&Value::Null, "coffer").is_empty());
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Names {
     silent: Vec<Holder>,
 }
 
-pub(super) fn rights(nodes: &Nodes, state: &State) -> Rights {
+fn rights(nodes: &Nodes, state: &State) -> Rights {
     nodes.reader.as_ref().map(|reader| reader.rights_in(state)).unwrap_or_default()
 }
 
@@ -40,7 +40,7 @@ fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
         .or_else(|| state.configs().get(id).map(|one| ("config", one.name.to_string())))
         .or_else(|| state.services().get(id).map(|one| ("service", one.spec.name.to_string())))
         .or_else(|| state.node(NodeId::from(id)).map(|one| ("node", one.hostname.clone())))?;
-    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
+    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name })
 }
 
 impl Names {
@@ -76,8 +76,7 @@ impl Names {
                     Some(known) => Some(known),
                     None => self.removed(nodes, &object.id).await,
                 };
-                (object.kind, object.name) =
-                    known.map(|one| (one.kind, one.name)).unwrap_or_default();
+                known.inspect(|known| known.clone_into(object));
             }
             if !may_see(&rights, object) {
                 (object.kind, object.name) = Default::default();
