@@ -336,12 +336,14 @@ impl Consensus {
     /// Returns once this manager leads, if nobody else takes part. Asked at a start, when nothing else
     /// knows yet who takes part.
     pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
-        let count = self.raft.with_raft_state(|state| {
-            state.membership_state.effective().membership().nodes().count()
+        // A new manager's log may end at the first membership, whose only node is the founder.
+        let own = *self.raft.node_id();
+        let is_alone = self.raft.with_raft_state(move |state| {
+            state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([own])
         });
-        match count.await {
-            Ok(1) => self.lead().await,
-            Ok(_) => Ok(()),
+        match is_alone.await {
+            Ok(true) => self.lead().await,
+            Ok(false) => Ok(()),
             Err(_) => Err(ProposeError::Stopped),
         }
     }
