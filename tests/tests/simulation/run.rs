@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use turmoil::{Builder, Sim};
+use vault_core::command::Action;
+use vault_core::seal::Epoch;
 
 use crate::clients::KEYS;
 use crate::history::{self, Call};
@@ -199,7 +201,25 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     stage().has_clients.store(false, Ordering::Relaxed);
     world.must("all apply the same entries", WHOLE_WITHIN, all_applied_the_same);
     invariant_states_are_equal();
+    invariant_no_follower_introduces_a_key(world);
     is_sound()
+}
+
+/// A leader that is deposed while it proposes a new data key must not hand the proposal to its
+/// successor, which does not have the key.
+fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
+    let is_follower = |node: &usize| {
+        stage().manager(*node).is_some_and(|manager| !manager.consensus().standing().is_leader)
+    };
+    let Some(node) = stage().nodes().find(is_follower) else { return };
+    let proposal = task::call(node, u64::from(u16::MAX), async |daemon| {
+        let manager = daemon.manager().map_err(node::chain)?;
+        let unknown = Action::UseEpoch(Epoch(u32::MAX).into());
+        manager.act(unknown).await.map(drop).map_err(node::chain)
+    });
+    if world.finish(WHOLE_WITHIN, proposal) == Some(Ok(())) {
+        stage().wrong(format!("follower {node} put a data key into use that no manager has"));
+    }
 }
 
 /// Runs a seed on this thread, which must be new.

@@ -120,7 +120,7 @@ async fn follow(
     if !due.is_empty() || state.wanted_epoch() > state.epoch() {
         begin(manager, (state.wanted_epoch(), due), leading).await?;
     } else if state.epoch() != state.oldest_epoch() {
-        reseal(manager, state.epoch()).await?;
+        reseal(manager).await?;
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ async fn begin(manager: &Manager, wish: Wish, leading: &mut Leading) -> Result<(
     let digest = Some(digest_of(key));
     // Replication sends the key ahead of this entry, so a majority has it once the entry commits.
     manager.act(Action::UseEpoch(UseEpoch { epoch, digest, fulfils })).await?;
-    reseal(manager, epoch).await
+    reseal(manager).await
 }
 
 /// A key that nobody had before. One that is there already may have been given to a manager that went since;
@@ -168,18 +168,21 @@ fn new_key(manager: &Manager, (wanted, pending_actions): &Wish) -> Result<Epoch,
     Ok(epoch)
 }
 
-/// Seals everything under this epoch.
-async fn reseal(manager: &Manager, epoch: Epoch) -> Result<(), RotationError> {
+/// Seals everything under the key in use, which may be another leader's by now.
+async fn reseal(manager: &Manager) -> Result<(), RotationError> {
     loop {
-        let view = manager.read().await?;
-        let batch = next_batch(&view.state, &manager.keys().ring(), epoch)?;
+        let (view, ring) = (manager.read().await?, manager.keys().ring());
+        let epoch = view.state.epoch();
+        if !ring.has(view.state.key_in_use()) {
+            return Err(RotationError::KeyGone { epoch: epoch.0 });
+        }
+        let batch = next_batch(&view.state, &ring, epoch)?;
         if batch.is_empty() {
-            break;
+            manager.act(Action::DropEpochsBefore(epoch)).await?;
+            return Ok(());
         }
         manager.act(Action::Reseal(batch)).await?;
     }
-    manager.act(Action::DropEpochsBefore(epoch)).await?;
-    Ok(())
 }
 
 /// The next values to be sealed anew, up to a bound.

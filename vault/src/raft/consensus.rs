@@ -11,7 +11,7 @@ use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use vault_core::command::{Command, Outcome};
+use vault_core::command::{Action, Command, Outcome};
 use vault_core::feature::Level;
 use vault_core::id::ClusterId;
 use vault_core::limits::LEADER_SILENT_MS;
@@ -266,8 +266,8 @@ impl Consensus {
         {
             return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
         }
-        if self.is_alone() {
-            // Nobody else could take it, so no copy is kept for another try.
+        if !self.may_forward(&command) {
+            // No other manager may take it, so no copy is kept for another try.
             let tried = timeout_at(end(), self.propose_once(command)).await;
             return match tried {
                 Ok(Ok(done)) => Ok(done),
@@ -293,9 +293,15 @@ impl Consensus {
         Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
     }
 
+    /// Whether a command may go to another leader. A new data key must not: only the manager that
+    /// generated it can send it ahead of the entry.
+    fn may_forward(&self, command: &Command) -> bool {
+        !self.is_alone() && !matches!(command.action, Action::UseEpoch(_))
+    }
+
     /// Waits a moment before the next try, or until the leader changes. Fails if Raft has stopped,
     /// because the wait would then end at once and the caller would spin.
-    async fn pause(&self) -> Result<(), ProposeError> {
+    pub(super) async fn pause(&self) -> Result<(), ProposeError> {
         let mut metrics = self.raft.server_metrics();
         let leader = metrics.borrow_watched().current_leader;
         let changed = metrics.wait_until(|now| now.current_leader != leader);
@@ -310,7 +316,7 @@ impl Consensus {
             // What is taken now could be done much later, when nobody waits for it.
             return Err(TryError::NotTaken);
         }
-        let again = (!self.is_alone()).then(|| Arc::clone(&command));
+        let again = self.may_forward(&command).then(|| Arc::clone(&command));
         let written = self.gather.write(Proposal(command)).await;
         let leader = match written.map_err(|_: Ended| TryError::Stopped)? {
             Ok(response) => {

@@ -360,8 +360,11 @@ impl State {
         }
     }
 
+    /// Accepts only values under the key in use. A deposed leader may send values under a key that
+    /// it generated and no other manager has.
     pub(super) fn reseal_all(&mut self, resealed: Vec<Resealed>) {
-        for one in resealed {
+        let in_use = self.epoch;
+        for one in resealed.into_iter().filter(|one| one.sealed.epoch == in_use) {
             self.reseal(one);
         }
     }

@@ -462,6 +462,7 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
     let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
     let reseal = |what, epoch| Action::Reseal(vec![Resealed { what, sealed: under(epoch) }]);
     let version = SealedAt::Version(Class::Secret, id(5), 1);
+    state.run(3, at(30, Action::UseEpoch(Epoch(2).into())));
     state.run(3, at(30, reseal(version, 2)));
     for kind in Kind::OWN {
         state.run(4, at(30, reseal(SealedAt::Own(kind), 2)));
@@ -470,6 +471,19 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
     state.run(5, at(30, reseal(version, 1)));
     assert_eq!(state.sealed_before(Epoch(2)), 0, "an older key never comes back");
     state.run(6, at(30, reseal(SealedAt::Version(Class::Secret, id(99), 1), 2)));
+}
+
+#[test]
+fn a_value_is_never_resealed_under_a_key_that_did_not_come_into_use() {
+    let mut state = with_secret();
+    state.run(3, at(30, Action::UseEpoch(Epoch(5).into())));
+    let what = SealedAt::Version(Class::Secret, id(5), 1);
+    // Two deposed leaders had generated these keys.
+    for epoch in [3, 7] {
+        let sealed = Sealed { epoch: Epoch(epoch), ..sealed() };
+        state.run(4, at(30, Action::Reseal(vec![Resealed { what, sealed }])));
+        assert_eq!(state.secrets().get(id(5)).unwrap().versions[0].sealed.epoch, Epoch(1));
+    }
 }
 
 #[test]
