@@ -153,7 +153,7 @@ async fn consensus(folder: &TestFolder) -> Consensus {
 
 async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
     let home: Arc<dyn Folder> = Arc::new(RealFolder::open(folder.path()).unwrap());
-    let disk_key = Arc::new(DiskKey::filled(entropy::fill).unwrap());
+    let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
     let ring = Keyring::first(|key| key.fill(1)).unwrap();
     let started = Consensus::start(Start {
         cluster: ClusterId::from_entropy([1; 17]),
@@ -261,6 +261,30 @@ fn the_only_manager_with_a_vote_never_loses_its_majority() {
         }
         consensus.stop().await;
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_manager_whose_log_lists_only_the_founder_does_not_try_to_lead() {
+    let folder = testing::folder();
+    let founder = consensus(&folder).await;
+    founder.found(member(1)).await.unwrap();
+    founder.lead().await.unwrap();
+    founder.stop().await;
+    drop(founder);
+    let learner = consensus_of(&folder, 2).await;
+    learner.lead_if_alone().await.unwrap();
+    assert!(!learner.standing().is_leader);
+    learner.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_fails_instead_of_spinning_once_raft_has_stopped() {
+    let folder = testing::folder();
+    let consensus = consensus(&folder).await;
+    consensus.pause().await.unwrap();
+    consensus.stop().await;
+    let paused = consensus.pause().await;
+    assert!(matches!(paused, Err(ProposeError::Stopped)), "{paused:?}");
 }
 
 #[test]
