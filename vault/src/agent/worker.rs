@@ -36,7 +36,7 @@ use crate::storage::folder::{Folder, replace, replace_and_wipe};
 use crate::storage::home::{self, Home};
 use crate::storage::node::{self, Membership};
 use crate::storage::worker::Peer;
-use crate::storage::{identity, managers, worker as known_file};
+use crate::storage::{identity, managers, rollovers, worker as known_file};
 use crate::tls::{Credentials, Tls, TlsError};
 
 pub use crate::storage::worker::Known;
@@ -188,6 +188,11 @@ impl Worker {
         self.membership.node
     }
 
+    /// Returns the folder with this worker's files.
+    pub(crate) fn folder(&self) -> &dyn Folder {
+        self.folder.as_ref()
+    }
+
     /// What it is to do.
     pub(crate) fn assigned(&self) -> &Assigned {
         &self.assigned
@@ -330,6 +335,8 @@ impl Worker {
     fn write(&self, credentials: &Credentials) -> Result<(), WorkerError> {
         // Refused here if certificate and key do not fit each other: the old ones stay then.
         Tls::new(credentials)?;
+        let in_use = self.credentials().map_err(io::Error::other)?;
+        rollovers::append(self.folder(), self.membership, &in_use.key, &credentials.key)?;
         let file = identity::to_file(credentials, self.disk_key.expose(), entropy::random());
         replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)?;
         Ok(self.tls.exchange(credentials)?)

@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pki::key::SigningKey;
-use pki::rollover::{ROLLOVERS_MAX, Rollover};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 use vault_core::command::Action;
@@ -123,26 +121,8 @@ impl Locking {
     /// Has the key in use vouch for the one that takes its place, so that managers which are away can follow. Written
     /// before the new one is used.
     pub fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
-        let random = entropy::source();
-        let public = |key: &[u8]| Ok(SigningKey::parse(key, &random)?.public_key().digest());
-        let (in_use, next) = (self.read_identity()?, public(&next.key).map_err(RenewError::Key)?);
-        if public(&in_use.key).map_err(RenewError::Key)? == next {
-            return Ok(());
-        }
-        let key = SigningKey::parse(&in_use.key, &random).map_err(RenewError::Key)?;
-        let node = (own.cluster.as_str(), own.node.as_str());
-        let mut all = self.read_rollovers();
-        all.push(Rollover::sign(&key, node, next).map_err(RenewError::Key)?);
-        let surplus = all.len().saturating_sub(ROLLOVERS_MAX);
-        all.drain(..surplus);
-        Ok(replace(self.folder.as_ref(), rollovers::NAME, &rollovers::to_file(&all))?)
-    }
-
-    /// How this manager's keys followed each other.
-    pub fn read_rollovers(&self) -> Vec<Rollover> {
-        self.folder
-            .read(rollovers::NAME)
-            .map_or_else(|_| Vec::new(), |file| rollovers::parse(&file))
+        let in_use = self.read_identity()?;
+        Ok(rollovers::append(self.folder.as_ref(), own, &in_use.key, &next.key)?)
     }
 
     /// The managers that this one was told of when it joined.

@@ -41,6 +41,7 @@ use crate::storage::keyring::Keyring;
 use crate::storage::managers;
 use crate::storage::node::Membership;
 use crate::storage::peer::PeerKeys;
+use crate::storage::rollovers;
 use crate::storage::worker::Peer;
 use crate::tls::{self, Credentials, Tls, TlsError, dial_once, dial_shown};
 
@@ -188,6 +189,7 @@ pub(crate) async fn promoted(
 ) -> Result<Manager, JoinError> {
     manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
+    rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
     let (node, addrs) = (worker.node_id(), worker.known().managers);
     let mut tried = Err(JoinError::Answer("no manager is known"));
     for Peer { addr, .. } in addrs {
@@ -213,6 +215,7 @@ pub(crate) fn demoted(
 ) -> Result<WorkerFiles, JoinError> {
     manager::remove_draft(state_dir)?;
     let folder = home::at(state_dir).root()?.folder(DRAFT)?;
+    rollovers::copy(manager.locking().folder.as_ref(), folder.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let managers = other_managers(manager);
     let known = Known { own: manager.announced_address(), managers: worker::peers(&managers) };

@@ -230,3 +230,18 @@ fn a_worker_with_a_new_address_can_be_promoted() {
     wait_until("both vote", || voters(&worker) == 2);
     wait_for_write(&worker);
 }
+
+#[test]
+fn a_worker_that_was_off_recognizes_a_manager_that_was_demoted_and_promoted_again() {
+    let Some([first, second, worker]) = nodes::<3>() else { return };
+    let _managers = [first.start_cluster(), second.start()];
+    let daemon = worker.start();
+    add_worker(&worker, &first);
+    daemon.end();
+    join(&second, &first, &token(&first, "manager")).said();
+    for change in ["demote", "promote"] {
+        second.coffer(&["node", change, &id(&first)]).said();
+    }
+    let _worker = worker.start();
+    wait_until("the worker has a session", || has_session(&worker));
+}

@@ -20,6 +20,7 @@ use crate::manager::Manager;
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::{View, carried_to};
+use crate::storage::rollovers;
 
 #[tonic::async_trait]
 impl Managers for Daemon {
@@ -67,7 +68,7 @@ impl Managers for Daemon {
         }
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
         let managers = managers.map(|one| listed_to(&one)).collect();
-        let own = manager.locking().read_rollovers();
+        let own = rollovers::read(manager.locking().folder.as_ref());
         let rollovers = own.iter().map(Rollover::encode).collect();
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
     }
