@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pki::identity::verify_chain;
+use pki::pem::pem_to_der;
 use pki::public::KeyDigest;
 use pki::rotation::Step as RotationStep;
 use vault_core::command::{Action, Refusal};
@@ -16,6 +18,7 @@ use vault_core::state::State;
 use super::{Controller, Next};
 use crate::manager::own_certificate::{self, RenewError};
 use crate::manager::{CallError, Manager};
+use crate::os::clock;
 use crate::os::throttle::Throttle;
 use crate::raft::View;
 
@@ -82,9 +85,22 @@ fn is_quiet(manager: &Manager, state: &State) -> bool {
     let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
     let told = state.told(manager.node_id());
     let is_done = |told: Told| {
-        !told.is_to_renew && told.ack.is_none() && told.bundle == *manager.tls().roots()
+        let is_trusted = told.ack.is_none() && told.bundle == *manager.tls().roots();
+        is_trusted && !told.is_to_renew && !has_lost_certificate(manager, state)
     };
     !rotates && told.is_none_or(is_done)
+}
+
+/// Whether this manager still uses a certificate of a retired root although its record has a new
+/// one. That happens if it stopped before it had saved the new key.
+fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
+    let chain = manager.tls().chain();
+    let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
+    let is_rejected = |der: Vec<Vec<u8>>| {
+        let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
+        verify_chain(&der, &manager.tls().roots(), clock::now().secs()).is_err()
+    };
+    !is_recorded && pem_to_der(&chain).is_ok_and(is_rejected)
 }
 
 /// Trusts what it is told to, says so once that is on the disk, and takes a new certificate if it is to.
@@ -98,7 +114,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
     if let Some(ack) = told.ack {
         step(manager, Step::Acknowledge(id, ack)).await?;
     }
-    if told.is_to_renew {
+    if told.is_to_renew || has_lost_certificate(manager, state) {
         own_certificate::renew(manager).await?;
         tracing::info!("this manager has a new certificate, as requested");
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use tests::cluster::{form, leader, nodes, token};
+use tests::cluster::{add_worker, form, leader, nodes, token};
 use tests::wait::Over;
 use tests::{Daemon, Node, Run, wait_until};
 
@@ -144,4 +144,26 @@ fn leaders_are_killed_while_the_root_is_changed() {
             node.coffer_reading(&["secret", "create", &name, "-"], b"value").code == Some(0)
         });
     }
+}
+
+#[test]
+fn a_manager_that_died_before_saving_its_new_certificate_gets_another() {
+    let Some([manager, worker, late]) = nodes::<3>() else { return };
+    let (daemon, working) = (manager.start_cluster(), worker.start());
+    add_worker(&worker, &manager);
+    // The rotation waits for the worker before it issues any certificate.
+    working.kill();
+    manager.coffer(&["swarm", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
+    wait_until("it trusts both roots", || daemon.log().contains("trusted roots changed"));
+    // A directory in place of the temporary file makes every write of the identity fail.
+    let obstacle = manager.state_dir().join("cluster/identity.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    let _working = worker.start();
+    wait_until("the old root is being retired", || daemon.log().contains("phase=Retiring"));
+    daemon.kill();
+    std::fs::remove_dir(&obstacle).unwrap();
+    let _daemon = manager.start();
+    wait_until("the rotation ends", || !rotates(&manager));
+    let _late = late.start();
+    add_worker(&late, &manager);
 }
