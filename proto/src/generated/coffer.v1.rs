@@ -13174,6 +13174,11 @@ pub struct ProbeRequest {
     /// The node IDs and Raft IDs of the members that the caller knows, including itself.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<ListedManager>,
+    /// The caller, and each of its earlier peer keys' signature on its successor, oldest first.
+    #[prost(string, tag = "4")]
+    pub node_id: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProbeResponse {

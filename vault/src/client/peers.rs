@@ -24,6 +24,7 @@ use zeroize::Zeroizing;
 use crate::raft::carried_from;
 use crate::storage::diskkey::Locked;
 use crate::storage::keyring::Carried;
+use crate::storage::node::Membership;
 use crate::tls::{Dialer, Lane};
 
 /// What a new manager is told.
@@ -99,8 +100,9 @@ pub(crate) async fn admit(
 /// Announces this manager's address, and asks which of these members were removed.
 pub(crate) async fn probe(
     channel: Channel,
-    cluster: ClusterId,
+    own: Membership,
     addr: String,
+    rollovers: &[Rollover],
     members: Vec<(NodeId, u64)>,
 ) -> Result<Probed, Status> {
     let members = members.into_iter().map(|(id, raft_id)| v1::ListedManager {
@@ -108,9 +110,15 @@ pub(crate) async fn probe(
         raft_id,
         ..v1::ListedManager::default()
     });
-    let (cluster_id, members) = (cluster.to_string(), members.collect());
+    let request = v1::ProbeRequest {
+        cluster_id: own.cluster.to_string(),
+        addr,
+        members: members.collect(),
+        node_id: own.node.to_string(),
+        rollovers: rollovers.iter().map(Rollover::encode).collect(),
+    };
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
-    let answer = client.probe(v1::ProbeRequest { cluster_id, addr, members }).await?.into_inner();
+    let answer = client.probe(request).await?.into_inner();
     Ok(Probed {
         node: NodeId::parse(&answer.node_id).map_err(|_| invalid("node ID"))?,
         addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
@@ -148,7 +156,7 @@ pub(crate) async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedM
     Ok((rollovers_from(&answer.rollovers), managers))
 }
 
-fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
+pub(crate) fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
     all.iter().take(ROLLOVERS_MAX).filter_map(|one| Rollover::decode(one)).collect()
 }
 

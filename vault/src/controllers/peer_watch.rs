@@ -1,12 +1,13 @@
 //! Probes this manager's peers when it starts, while it has no leader, and while it is being
 //! demoted. That is how it learns of removals and new addresses that it missed, including its own
-//! removal.
+//! removal. The leader also probes silent learners, which may have missed its new address and key.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use vault_core::limits::{PROBE_TIMEOUT, START_PROBE_MAX};
+use vault_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
 use vault_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
 use vault_core::seat::Demotion;
 
@@ -25,7 +26,19 @@ pub(crate) async fn until_removed(manager: &Manager) -> bool {
     let mut leads = manager.consensus().leads();
     tokio::select! {
         () = Box::pin(watch(manager)) => true,
+        never = Box::pin(call_silent_learners(manager)) => match never {},
         _ = leads.wait_for(|_| false) => false,
+    }
+}
+
+async fn call_silent_learners(manager: &Manager) -> Infallible {
+    loop {
+        sleep(PROBE_EVERY).await;
+        let standing = manager.consensus().standing();
+        let learners = standing.members.iter().filter(|one| standing.is_leader && !one.is_voter);
+        let silent = learners.filter(|one| one.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
+        let addresses = silent.filter_map(|one| manager.dialer().address_of(&one.node_id));
+        manager.probe_all(addresses.collect::<Vec<_>>(), PROBE_TIMEOUT).await;
     }
 }
 
@@ -98,7 +111,7 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
             "this manager was removed from the cluster, according to {addr}: see coffer status"
         )),
         None => (replies.is_empty() && !manager.peers().is_empty()).then(|| {
-            "no other manager answers. If they have moved, start this one with --manager-addr IP:PORT of one of them".to_owned()
+            "no other manager answers. If they have moved, start this one with --manager-addr IP:PORT of one of them. If all of them were replaced, run here: coffer swarm leave --force, and join again".to_owned()
         }),
     }
 }

@@ -65,7 +65,7 @@ impl Controller for RaftMembership {
         }
         self.report(manager, &view.state, &standing).await;
         let known = roster(&standing, &view.state);
-        if !known.steps().is_empty() && take_a_step(manager, &known).await? {
+        if !known.steps().is_empty() && take_a_step(manager).await? {
             return Ok(Next::Now);
         }
         let is_pending =
@@ -76,12 +76,8 @@ impl Controller for RaftMembership {
 }
 
 /// Takes the first step that succeeds, and returns whether there was one.
-async fn take_a_step(manager: &Manager, known: &Roster) -> Result<bool, StepError> {
+async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     let consensus = manager.consensus();
-    let mut responsive = None;
-    if known.steps().iter().any(changes_voters) {
-        responsive = Some(consensus.heartbeat_round().await);
-    }
     // In this order: the membership must be at least as new as the records.
     let view = manager.read().await?;
     let standing = consensus.standing();
@@ -89,11 +85,19 @@ async fn take_a_step(manager: &Manager, known: &Roster) -> Result<bool, StepErro
         return Ok(false);
     }
     let mut roster = roster(&standing, &view.state);
-    for member in &mut roster.members {
-        member.is_responsive = responsive.as_ref().is_some_and(|all| all.contains(&member.raft_id));
-    }
     let mut result = Ok(false);
     for step in roster.steps() {
+        if changes_voters(&step) {
+            // Nothing may wait between this round and the step. The read above can take seconds,
+            // and a voter that has died since would leave the new set without a majority.
+            let responsive = consensus.heartbeat_round().await;
+            for member in &mut roster.members {
+                member.is_responsive = responsive.contains(&member.raft_id);
+            }
+            if !roster.steps().contains(&step) {
+                continue;
+            }
+        }
         result = take(manager, &roster, step).await.map(|()| true);
         if result.is_ok() {
             break;
@@ -127,7 +131,7 @@ async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Resul
         MembershipStep::AddLearner(one) => {
             // Once a node has answered with its key, its files are in place and it will not ask to
             // be admitted again. Before that, it may come back with another key and an empty disk.
-            let addr = manager.dialer().address_of(one.id.as_str());
+            let addr = manager.dialer().verified_address(one.raft_id);
             let addr = addr.unwrap_or_else(|| one.addr.clone());
             if manager.key_at(&addr).await != one.seat.peer_key {
                 return Err(StepError::Unreachable { name: one.name, addr });

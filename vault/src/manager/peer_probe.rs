@@ -102,7 +102,7 @@ impl Manager {
     }
 
     /// Returns the other members.
-    pub(crate) fn peers(&self) -> Vec<ListedManager> {
+    pub fn peers(&self) -> Vec<ListedManager> {
         let mut peers = self.dialer.members();
         peers.retain(|peer| peer.id != self.node_id());
         peers
@@ -158,7 +158,8 @@ impl Manager {
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
         let members = members.chain([(own.node, own.raft_id)]).collect();
-        let probed = peers::probe(channel, own.cluster, self.probed_address(), members).await;
+        let (announced, rollovers) = (self.probed_address(), self.probes.rollovers());
+        let probed = peers::probe(channel, own, announced, &rollovers, members).await;
         let probed = probed.ok().filter(|probed| probed.node != own.node)?;
         // A manager of an earlier epoch was left behind itself, and knows nothing of use.
         if probed.recovery_epoch < own.recovery_epoch {
@@ -167,7 +168,7 @@ impl Manager {
         let has_later_epoch = probed.recovery_epoch > own.recovery_epoch;
         let reply = ProbeReply {
             addr: addr.to_owned(),
-            peer: self.authenticate(&probed, key),
+            peer: self.authenticate(probed.node, &probed.rollovers, key),
             has_later_epoch,
             has_leader: probed.has_leader,
             reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
@@ -179,20 +180,20 @@ impl Manager {
         Some(reply.trusted_part())
     }
 
-    /// Returns the Raft ID of the peer that replied, if it proved a known key or a successor.
-    fn authenticate(&self, probed: &Probed, key: KeyPin) -> Option<u64> {
-        let peer = self.dialer.known_member(probed.node)?;
+    /// Returns the Raft ID of a peer, if the key that it proved is known or a successor of one.
+    pub(crate) fn authenticate(&self, id: NodeId, chain: &[Rollover], key: KeyPin) -> Option<u64> {
+        let peer = self.dialer.known_member(id)?;
         let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
         let known: Vec<_> = peer.keys.iter().map(digest).collect();
         let names = (self.membership.cluster.as_str(), peer.id.as_str());
-        let is_successor = rollover::follow(&known, &probed.rollovers, names, digest(&key));
+        let is_successor = rollover::follow(&known, chain, names, digest(&key));
         is_successor.then_some(peer.raft_id)
     }
 
     fn learn(&self, peer: u64, addr: &str, probed: Probed) {
         let Probed { node, addr: announced, removed, membership, .. } = probed;
         if announced == addr {
-            self.dialer.set_address(node, addr);
+            self.dialer.set_address(node, peer, addr);
         }
         let hints = membership.members.iter().map(|one| (one.id, one.addr.clone()));
         self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
@@ -206,15 +207,22 @@ impl Manager {
     }
 
     /// Dials a node at the address that it announced, once its key has answered there.
-    pub(crate) fn verify_address(self: &Arc<Self>, id: NodeId, key: KeyPin, addr: String) {
-        let is_known = self.dialer.address_of(id.as_str()).is_some_and(|known| known == addr);
+    pub(crate) fn verify_address(
+        self: &Arc<Self>,
+        (id, raft_id): (NodeId, u64),
+        key: KeyPin,
+        addr: String,
+    ) {
+        let dialed = self.dialer.verified_address(raft_id);
+        let is_known =
+            dialed.or_else(|| self.dialer.address_of(id.as_str())).as_ref() == Some(&addr);
         if is_known || !self.probes.0.lock().verifying.insert(id) {
             return;
         }
         let manager = Arc::clone(self);
         tokio::spawn(async move {
             if manager.key_at(&addr).await == Some(key) {
-                manager.dialer.set_address(id, &addr);
+                manager.dialer.set_address(id, raft_id, &addr);
             }
             manager.probes.0.lock().verifying.remove(&id);
         });

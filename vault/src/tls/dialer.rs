@@ -50,8 +50,9 @@ pub struct Dialer {
 #[derive(Default)]
 struct Directory {
     peers: PeerSet,
-    /// Addresses at which a peer's key was seen. They take precedence over the membership's.
-    verified: BTreeMap<NodeId, String>,
+    /// Addresses at which a peer's key was seen. They take precedence over the membership's. By Raft
+    /// ID, so that none outlives a demotion and misleads the node's next promotion.
+    verified: BTreeMap<u64, String>,
     channels: BTreeMap<(String, Lane), Channel>,
     /// Each open connection: the node, the key that it proved, and the switch that revokes it.
     connections: Vec<(String, KeyPin, Weak<AtomicBool>)>,
@@ -101,7 +102,7 @@ impl Dialer {
         for old in before {
             let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
             if new.is_none_or(|new| new.addr != old.addr) {
-                verified.remove(&old.id);
+                verified.remove(&old.raft_id);
                 channels.retain(|(node, _), _| node != old.id.as_str());
             }
         }
@@ -135,16 +136,21 @@ impl Dialer {
         self.directory.lock().peers.known().members.iter().find(|member| member.id == id).cloned()
     }
 
-    /// Dials a node at this address from now on. Its key must have been seen there.
-    pub(crate) fn set_address(&self, id: NodeId, addr: &str) {
+    /// Dials a manager at this address from now on. Its key must have been seen there.
+    pub(crate) fn set_address(&self, id: NodeId, raft_id: u64, addr: &str) {
         let mut directory = self.directory.lock();
         if directory.address_of(id.as_str()).as_deref() != Some(addr) {
-            directory.verified.insert(id, addr.to_owned());
+            directory.verified.insert(raft_id, addr.to_owned());
             directory.channels.retain(|(node, _), _| node != id.as_str());
         }
     }
 
-    /// Returns the address at which a node is dialed.
+    /// Returns the address at which a manager's key was seen, also if it is not a member yet.
+    pub(crate) fn verified_address(&self, raft_id: u64) -> Option<String> {
+        self.directory.lock().verified.get(&raft_id).cloned()
+    }
+
+    /// Returns the address at which a member is dialed.
     pub(crate) fn address_of(&self, node_id: &str) -> Option<String> {
         self.directory.lock().address_of(node_id)
     }
@@ -181,9 +187,8 @@ impl Dialer {
 
 impl Directory {
     fn address_of(&self, node_id: &str) -> Option<String> {
-        let id = NodeId::parse(node_id).ok()?;
-        let listed = || self.peers.members().iter().find(|peer| peer.id == id);
-        self.verified.get(&id).or_else(|| listed().map(|peer| &peer.addr)).cloned()
+        let member = self.peers.members().iter().find(|peer| peer.id.as_str() == node_id)?;
+        Some(self.verified.get(&member.raft_id).unwrap_or(&member.addr).clone())
     }
 }
 
@@ -217,4 +222,22 @@ async fn handshake(
     let stream = connect(client, addr, PEER_LINK.to_owned()).await?;
     let key = proven_key(stream.get_ref().get_ref().1)?;
     Ok((stream, key))
+}
+
+#[cfg(test)]
+mod tests {
+    use vault_core::peer_set::MemberList;
+
+    use super::*;
+
+    #[test]
+    fn an_address_from_before_a_demotion_is_not_used_after_the_next_promotion() {
+        let (dialer, id) = (Dialer::nowhere(), NodeId::from_entropy([1; 17]));
+        dialer.set_address(id, 7, "192.0.2.1:2377");
+        let promoted =
+            ListedManager { id, raft_id: 9, addr: "192.0.2.2:2377".into(), keys: vec![] };
+        let list = MemberList { index: 10, members: vec![promoted] };
+        dialer.update(|peers| peers.set_logged(list, Vec::new()));
+        assert_eq!(dialer.address_of(id.as_str()).unwrap(), "192.0.2.2:2377");
+    }
 }

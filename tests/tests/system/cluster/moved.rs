@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
+use std::process::Stdio;
 
 use tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
 use tests::hosts::Hosts;
@@ -207,4 +208,23 @@ fn a_managers_address_is_its_own_word_about_itself_and_nobody_elses_address() {
     let there = own_address();
     daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&there)));
     wait_known(&nodes.each_ref(), &ids[2], &there);
+}
+
+#[test]
+fn a_new_manager_without_a_log_follows_a_leader_that_moved_and_changed_its_key() {
+    let Some([first, second]) = nodes::<2>() else { return };
+    let daemons = [first.start_cluster(), second.start()];
+    // Nothing listens at the advertised address yet, so the new manager receives no entries.
+    let (advertised, token) = (own_address(), token(&first, "manager"));
+    let remote = first.address().unwrap();
+    let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
+    let mut joining = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();
+    wait_until("it is admitted", || daemons[1].log().contains("joined as a manager"));
+    daemons.into_iter().for_each(Daemon::kill);
+    joining.wait().unwrap();
+    let leader = Daemon::start(&first, first.cofferd_moved_to(&own_address()));
+    first.coffer(&["node", "renew", &id(&first)]).said();
+    wait_until("the key changes", || leader.log().contains("this manager has a new peer key"));
+    let _second = Daemon::start(&second, second.cofferd_moved_to(&advertised));
+    wait_until("both vote", || voters(&first) == 2);
 }

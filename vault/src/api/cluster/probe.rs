@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use vault_core::id::NodeId;
 use vault_core::limits::MANAGERS_TOLD_MAX;
 
-use crate::client::peers::members_to;
+use crate::client::peers::{members_to, rollovers_from};
 use crate::node::Daemon;
 use crate::os::address;
 use crate::tls::peer::Proven;
@@ -35,12 +35,22 @@ impl Peers for Daemon {
             members.filter_map(|one| Some((NodeId::parse(&one.node_id).ok()?, one.raft_id)));
         let (removed, present): (Vec<_>, Vec<_>) =
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
-        let is_admitted =
-            |id: &NodeId| view.state.node(*id).is_some_and(|node| node.seat.peer_key == Some(key));
-        let member = manager.dialer().peer_with(key).map(|(id, _)| id);
-        let caller = member.or_else(|| present.iter().map(|(id, _)| *id).find(is_admitted));
-        if let Some((id, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
-            manager.verify_address(id, key, addr.to_string());
+        let is_admitted = |(id, raft_id): &(NodeId, u64)| {
+            let node = view.state.node(*id).filter(|node| node.raft_id == Some(*raft_id));
+            node.is_some_and(|node| node.seat.peer_key == Some(key))
+        };
+        let member = manager.dialer().peer_with(key);
+        // A manager without a vote may have missed both the caller's new key and its new address.
+        let successor = || {
+            let is_voter = manager.consensus().standing().is_voter(own.raft_id);
+            let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
+            let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
+            (!manager.dialer().is_shunned(raft_id)).then_some((id, raft_id))
+        };
+        let admitted = || present.into_iter().find(is_admitted);
+        let caller = member.or_else(admitted).or_else(successor);
+        if let Some((caller, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
+            manager.verify_address(caller, key, addr.to_string());
         }
         let mut membership = view.members();
         for member in &mut membership.members {
