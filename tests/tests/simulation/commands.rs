@@ -120,6 +120,16 @@ impl Shell {
         .await
     }
 
+    /// Runs `node reenroll`.
+    pub async fn reenroll(self, id: NodeId) -> Outcome {
+        self.run(("reenroll", &label(id)), async move |daemon| {
+            let manager = daemon.manager().map_err(chain)?;
+            let allowed = manager.reenroll(RequestContext::default(), id.as_str(), 86_400).await;
+            allowed.map(drop).map_err(chain)
+        })
+        .await
+    }
+
     /// Runs `swarm ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
         let wanted = RootWanted { is_for_all: once_in(4), ..RootWanted::default() };

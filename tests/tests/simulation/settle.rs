@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pki::leaf;
 use vault::node::Daemon;
 use vault::raft::Standing;
 use vault_core::node::{Node, NodeStatus, Role};
@@ -109,13 +110,16 @@ async fn repair(is_late: bool) -> Outcome {
         let Some((id, daemon)) = lock(&stage().spots[node].id).zip(stage().daemon(node)) else {
             continue;
         };
-        let is_member = standing.of_node(id.as_str()).is_some();
+        let is_voter = standing.of_node(id.as_str()).is_some_and(|member| member.is_voter);
         let must_leave = match state.node(id) {
             None => standing.applied_index == standing.last_index,
-            Some(_) => is_late && !is_member && is_stranded(&daemon, &state, &standing),
+            Some(_) => is_late && !is_voter && is_stranded(&daemon, &state, &standing),
         };
         if must_leave {
             return Shell::patient(node).leave(true).await;
+        }
+        if is_late && state.node(id).is_some_and(|record| needs_reenrollment(&daemon, record)) {
+            return Shell::patient(at).reenroll(id).await;
         }
     }
     let alive = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
@@ -133,22 +137,42 @@ async fn repair(is_late: bool) -> Outcome {
     Shell::patient(at).remove(gone.id).await
 }
 
-/// Returns whether a node outside Raft has no way, by design, to learn who the managers are now.
+/// Returns whether a former manager has no session and still holds a manager's certificate. If the
+/// root was rotated since, the managers demand `node reenroll`.
+fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
+    let is_waiting = daemon.worker().is_some_and(|worker| {
+        let was_manager = worker.claim().is_ok_and(|claim| claim.role == leaf::Role::Manager);
+        was_manager && worker.seen().through.is_none()
+    });
+    is_waiting && record.trust.returns_until_secs == 0
+}
+
+/// Returns whether a node without a vote has no way, by design, to learn who the managers are now.
 fn is_stranded(daemon: &Daemon, state: &State, leader: &Standing) -> bool {
-    let is_current = |id: &str, addr: &str| {
-        leader.of_node(id).is_some_and(|member| member.is_voter && member.addr == addr)
+    let current = |id: &str, addr: &str| {
+        leader.of_node(id).filter(|member| member.is_voter && member.addr == addr)
     };
     if let Some(worker) = daemon.worker() {
         // Every manager that it knew has moved or was replaced.
-        return !worker.known().managers.iter().any(|one| is_current(&one.node_id, &one.addr));
+        return worker
+            .known()
+            .managers
+            .iter()
+            .all(|one| current(&one.node_id, &one.addr).is_none());
     }
-    // A manager that missed its demotion never erases its state on one peer's word.
-    daemon.manager().is_ok_and(|manager| {
-        let members = manager.consensus().standing().members;
-        let own = manager.membership();
-        let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
-        let witnesses = others.clone().filter(|one| is_current(&one.node_id, &one.addr)).count();
-        let has_too_few = witnesses < 2 || 2 * witnesses <= others.count();
-        has_too_few && state.has_removed(own.node, own.raft_id)
-    })
+    let Ok(manager) = daemon.manager() else { return false };
+    let own = manager.membership();
+    if !state.has_removed(own.node, own.raft_id) {
+        // A new manager was away while all the managers that it joined were replaced.
+        return manager.peers().iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
+    }
+    // A manager that missed its demotion never erases its state on one peer's word. A peer that was
+    // demoted and promoted again is a new member with an unrelated peer key.
+    let members = manager.consensus().standing().members;
+    let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
+    let witnesses = others.clone().filter(|one| {
+        current(&one.node_id, &one.addr).is_some_and(|member| member.raft_id == one.raft_id)
+    });
+    let witnesses = witnesses.count();
+    witnesses < 2 || 2 * witnesses <= others.count()
 }

@@ -1,4 +1,4 @@
-//! What the nodes stand on: who runs now, each one's disk and clock, and the trace of all that happened.
+//! The state that all simulated nodes share: the running node, each node's disk and clock, and the trace.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,7 +25,7 @@ pub const FIRST_PORT: u16 = 2377;
 /// Dials in one simulated second by one node to another: 50 for each purpose, of which there are four, and some for
 /// what comes and goes. A manager that is not there is asked again after a moment.
 const DIALS_MAX: u64 = 220;
-/// Nobody runs: the world itself does something.
+/// The value of the running node while the simulator itself is acting.
 const NOBODY: usize = usize::MAX;
 
 /// One machine, across restarts.
@@ -70,7 +70,7 @@ pub enum Request {
 /// How often a node dialled an address.
 type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 
-/// Everything.
+/// The shared state of one run.
 #[derive(Default)]
 pub struct Stage {
     current: AtomicUsize,
@@ -78,7 +78,7 @@ pub struct Stage {
     /// How many machines this run has.
     count: AtomicUsize,
     pub calls: Mutex<Vec<Call>>,
-    /// What must not be.
+    /// The invariant violations found so far.
     pub wrong: Mutex<Vec<String>>,
     pub ledger: Mutex<Ledger>,
     /// Every unlock key that the operator was shown, oldest first.
@@ -87,7 +87,7 @@ pub struct Stage {
     pub commands: Mutex<Vec<AbortHandle>>,
     /// The commands that succeeded, and how often.
     pub succeeded: Mutex<BTreeMap<&'static str, u64>>,
-    /// Counts all that clients see: their clock.
+    /// A logical clock that orders the clients' calls.
     moments: AtomicU64,
     pub values: AtomicU64,
     /// How many writes were acknowledged.
@@ -100,7 +100,7 @@ pub struct Stage {
     pub needs_calm: AtomicBool,
     /// Until when a connection may be dead because the network dropped part of it.
     pub lossy_until_ms: AtomicU64,
-    /// The simulated second, and how often who dialled whom in it.
+    /// The current simulated second, and the number of dials in it by node and address.
     dials: Mutex<(u64, Dials)>,
     trace: Mutex<Trace>,
     is_told: bool,
@@ -124,20 +124,20 @@ pub fn stage() -> &'static Stage {
     })
 }
 
-/// A lock that no panic leaves in the lurch: there is one thread, and its panic ends the run.
+/// Locks a mutex. Poisoning does not matter: there is one thread, and its panic ends the run.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nobody panics")
 }
 
 impl Stage {
-    /// This node runs from here on, or nobody.
+    /// Sets the running node.
     pub fn enter(&self, node: Option<usize>) {
         self.current.store(node.unwrap_or(NOBODY), Ordering::Relaxed);
         let off = node.map_or(0, |node| self.spots[node].off.load(Ordering::Relaxed));
         fate::set_off(off);
     }
 
-    /// This run has so many machines.
+    /// Sets the number of machines.
     pub fn set_count(&self, count: usize) {
         assert!(count <= NODES_MAX, "there are no more spots");
         self.count.store(count, Ordering::Relaxed);
@@ -148,27 +148,27 @@ impl Stage {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// All of them.
+    /// Returns all machines.
     pub fn nodes(&self) -> std::ops::Range<usize> {
         0..self.count()
     }
 
-    /// The next one in a circle.
+    /// Returns the next machine, wrapping around.
     pub fn after(&self, node: usize) -> usize {
         (node + 1) % self.count()
     }
 
-    /// Any one of them.
+    /// Returns a random machine.
     pub fn any(&self) -> usize {
         usize::try_from(below(self.count() as u64)).expect("it is small")
     }
 
-    /// Who runs now.
+    /// Returns the running node.
     pub fn current(&self) -> Option<usize> {
         Some(self.current.load(Ordering::Relaxed)).filter(|node| *node != NOBODY)
     }
 
-    /// Notes what happened, by whom and when: the trace of two runs of one seed is the same.
+    /// Adds an event to the trace, which is identical for two runs of one seed.
     pub fn note(&self, what: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
@@ -182,26 +182,26 @@ impl Stage {
         trace.lines += 1;
     }
 
-    /// Shows a line to whoever wants to see all, and keeps it out of the trace.
+    /// Prints a line if `COFFER_SIM_TELL` is set, without adding it to the trace.
     pub fn tell(&self, line: &str) {
         if self.is_told {
             println!("{line}");
         }
     }
 
-    /// The trace in one number, and how many lines it has.
+    /// Returns a hash of the trace, and its number of lines.
     pub fn digest(&self) -> (u64, u64) {
         let trace = lock(&self.trace);
         (trace.hasher.finish(), trace.lines)
     }
 
-    /// Something that must not be.
+    /// Records an invariant violation.
     pub fn wrong(&self, what: String) {
         self.note(|| format!("WRONG: {what}"));
         lock(&self.wrong).push(what);
     }
 
-    /// Counts a dial. Says no, and that it must not be, where somebody dials without a pause.
+    /// Counts a dial. If a node redials without pausing, records a violation and returns `false`.
     pub fn may_dial(&self, addr: SocketAddr) -> bool {
         let second = fate::now() / 1_000_000_000;
         let mut dials = lock(&self.dials);
@@ -247,7 +247,7 @@ impl Stage {
         SocketAddr::from(([192, 168, 0, u8::try_from(node + 1).expect("it is small")], port))
     }
 
-    /// Who leads, as far as one knows of itself.
+    /// Returns a machine whose manager believes that it is the leader.
     pub fn leader(&self) -> Option<usize> {
         self.nodes().find(|node| {
             self.manager(*node).is_some_and(|manager| *manager.consensus().leads().borrow())
@@ -255,7 +255,7 @@ impl Stage {
     }
 }
 
-/// A number of the seed below a bound.
+/// Returns a random number below a bound.
 pub fn below(bound: u64) -> u64 {
     fate::number() % bound
 }
@@ -278,12 +278,12 @@ pub fn now_ms() -> u64 {
     fate::now() / 1_000_000
 }
 
-/// True once in so many times.
+/// Returns `true` with a probability of one in the given number.
 pub fn once_in(times: u64) -> bool {
     below(times) == 0
 }
 
-/// What bytes come to, for the trace.
+/// Returns a hash of the bytes, for the trace.
 pub fn digest_of(bytes: &[u8]) -> u32 {
     // Data is sealed, so that any difference shows in its tag, at one end or the other.
     let edge = bytes.len().min(32);
