@@ -14,7 +14,7 @@ use rustix::net::{
 use tests::scratch::random_name;
 use tests::supervisor::kill_daemon;
 use tests::wait::PATIENCE;
-use tests::{Daemon, Node, Operator, wait_until};
+use tests::{Daemon, Node, Operator, cluster, wait_until};
 
 /// What systemd takes for all credentials of a unit. With more, the unit does not start.
 const UNIT_BYTES_MAX: usize = 1 << 20;
@@ -91,6 +91,24 @@ fn a_unit_reads_what_the_service_of_its_name_was_granted_and_fails_without() {
         opens.stdout.lines().any(|line| line == own)
     });
     daemon.end();
+}
+
+#[test]
+fn a_unit_reads_its_secret_after_its_node_was_promoted_and_demoted() {
+    let Some([manager, node]) = node().and_then(|_| cluster::nodes::<2>()) else { return };
+    let _daemons = [manager.start_cluster(), node.start()];
+    let id = cluster::add_worker(&node, &manager);
+    manager.secret("db-password", b"initial");
+    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
+    let reads = || found(ask(&node, "shop.service", "db-password"));
+    wait_until("the unit reads the secret", || reads().as_deref() == Some("initial"));
+    for change in ["promote", "demote"] {
+        manager.coffer(&["node", change, &id]).said();
+        manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
+        wait_until("the unit reads the new version", || {
+            reads().expect("no start fails meanwhile") == change
+        });
+    }
 }
 
 #[test]
