@@ -16,7 +16,7 @@ use pki::public::KeyDigest;
 use pki::rollover;
 use pki::token::{JoinToken, RootDigest, TokenError};
 use rustls::ClientConfig;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use vault_core::command::ManagerPlace;
@@ -50,6 +50,8 @@ const NO_RAFT_ID: u64 = 0;
 /// How often a manager is asked to let this node in, if the connection breaks, and the time between.
 const TRIES: usize = 5;
 const AGAIN: Duration = Duration::from_millis(500);
+/// How long a first connection that times out is retried.
+const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
 
 /// What a node joins with.
 pub struct Joining {
@@ -72,7 +74,7 @@ pub enum JoinError {
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error("cannot reach a manager at {addr}: {text}")]
-    Dial { addr: String, text: String },
+    Dial { addr: String, text: String, is_timeout: bool },
     /// Somebody else answers there, or the token is of another cluster or of before a rotation.
     #[error(
         "remote CA does not match fingerprint. The manager at {addr} has another root certificate than the token: check the address, or take a new token with: coffer swarm join-token"
@@ -304,10 +306,16 @@ async fn introduced(
         let issued = certificate(contact.channel.clone(), joining, &roots, own).await?;
         Ok(((contact, roots), issued))
     };
-    let mut tries = Tries(1);
+    let (mut tries, start) = (Tries(1), Instant::now());
     loop {
         match attempt().await {
             Err(error @ JoinError::Broken(_)) => tries.again(error).await?,
+            // A busy manager serves new nodes last.
+            Err(error @ JoinError::Dial { is_timeout: true, .. })
+                if start.elapsed() < RETRY_TIMEOUTS_FOR =>
+            {
+                tries.again(error).await?;
+            }
             ended => return ended,
         }
     }
@@ -417,5 +425,7 @@ async fn dial(config: Arc<ClientConfig>, addr: &str) -> Result<Channel, JoinErro
 fn dial_error(addr: &str, error: &(dyn std::error::Error + 'static)) -> JoinError {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let text = causes.last().map_or_else(String::new, ToString::to_string);
-    JoinError::Dial { addr: addr.to_owned(), text }
+    let is_timeout =
+        error.downcast_ref::<io::Error>().map(io::Error::kind) == Some(io::ErrorKind::TimedOut);
+    JoinError::Dial { addr: addr.to_owned(), text, is_timeout }
 }

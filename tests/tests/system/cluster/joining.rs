@@ -2,6 +2,7 @@
 
 use pki::token::{JoinToken, RootDigest};
 use tests::cluster::{form, join, nodes, token, voters};
+use tests::proxy::door;
 use tests::{Node, faketime, wait_until};
 
 const HOUR: i64 = 3_600;
@@ -141,4 +142,14 @@ fn any_manager_lets_others_in() {
     for node in &nodes {
         wait_until("all vote", || voters(node) == 3);
     }
+}
+
+#[test]
+fn a_join_is_retried_if_the_manager_does_not_answer_the_first_connection() {
+    let Some([manager, node]) = nodes::<2>() else { return };
+    let _daemons = [manager.start_cluster(), node.start()];
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let targets = [silent.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
+    let door = door(move |number| targets[number.min(1)].clone()).unwrap();
+    node.coffer(&["swarm", "join", "--token", &token(&manager, "worker"), &door]).said();
 }
