@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use vault::manager::{Manager, NewSecret, NextVersion, Readers, RequestContext};
+use vault::manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use vault_core::labels::Labels;
 use vault_core::name::SecretName;
 use vault_core::request::RequestId;
@@ -26,17 +26,31 @@ fn name(key: usize) -> String {
     format!("register-{key}")
 }
 
+fn draft(name: &str) -> NewSecret {
+    NewSecret {
+        name: SecretName::parse(name).expect("it is a name"),
+        labels: Labels::default(),
+        limit: VersionLimit::parse(100).expect("it is a limit"),
+        is_template: false,
+        driver: None,
+        value: Plaintext::new(b"0".to_vec()),
+    }
+}
+
+/// Sends one request to create a config twice. The second must get the first one's answer. For the
+/// registers' writes, the version number hides most duplicates.
+pub async fn create_twice(manager: &Manager) {
+    let context = RequestContext { request: Some(RequestId([1; 16])), ..RequestContext::default() };
+    let create = || manager.create_secrets(context.clone(), Class::Config, vec![draft("twice")]);
+    if let (Ok(_), Err(CallError::Refused(refusal))) = (create().await, create().await) {
+        stage().wrong(format!("a repeated request was applied again: {refusal}"));
+    }
+}
+
 /// Makes the registers: the first version of each has the value zero, which no client writes.
 pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
-        let draft = NewSecret {
-            name: SecretName::parse(&name(key)).expect("it is a name"),
-            labels: Labels::default(),
-            limit: VersionLimit::parse(100).expect("it is a limit"),
-            is_template: false,
-            driver: None,
-            value: Plaintext::new(b"0".to_vec()),
-        };
+        let draft = draft(&name(key));
         let start = stage().moment();
         let made =
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;

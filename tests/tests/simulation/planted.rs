@@ -29,7 +29,7 @@ const AT_LEISURE: [Found; 8] = [
     ("desired-role-taken-for-actual", 1, &["has its disks any more", "take no write"]),
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
     ("snapshot-without-newest", 1, &["is gone"]),
-    ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: "]),
+    ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
     // A leader of a term that is over: Raft's own library finds it and ends, and that manager does not go on.
     ("vote-forgotten-at-restart", 1, &["exits with 70", "panicked"]),
     ("epoch-lost-at-restart", 1, &["this node's keyring does not have"]),

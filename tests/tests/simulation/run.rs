@@ -8,7 +8,7 @@ use turmoil::{Builder, Sim};
 use vault_core::command::Action;
 use vault_core::seal::Epoch;
 
-use crate::clients::KEYS;
+use crate::clients::{self, KEYS};
 use crate::history::{self, Call};
 use crate::net::{Simulated, Watcher};
 use crate::operator::{self, Operator};
@@ -202,6 +202,7 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     world.must("all apply the same entries", WHOLE_WITHIN, all_applied_the_same);
     invariant_states_are_equal();
     invariant_no_follower_introduces_a_key(world);
+    invariant_a_repeated_request_acts_once(world);
     is_sound()
 }
 
@@ -220,6 +221,15 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
     if world.finish(WHOLE_WITHIN, proposal) == Some(Ok(())) {
         stage().wrong(format!("follower {node} put a data key into use that no manager has"));
     }
+}
+
+fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
+    let Some(node) = stage().managers().pop() else { return };
+    let creation = task::call(node, u64::from(u16::MAX), async |daemon| {
+        clients::create_twice(&*daemon.manager().map_err(node::chain)?).await;
+        Ok(())
+    });
+    world.finish(WHOLE_WITHIN, creation);
 }
 
 /// Runs a seed on this thread, which must be new.
