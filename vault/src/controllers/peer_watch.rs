@@ -110,8 +110,18 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
         Some(Exclusion::Removed(addr)) => Some(format!(
             "this manager was removed from the cluster, according to {addr}: see coffer status"
         )),
-        None => (replies.is_empty() && !manager.peers().is_empty()).then(|| {
-            "no other manager answers. If they have moved, start this one with --manager-addr IP:PORT of one of them. If all of them were replaced, run here: coffer swarm leave --force, and join again".to_owned()
-        }),
+        None if replies.is_empty() && !manager.peers().is_empty() => {
+            Some(no_answer(manager.consensus().standing().is_voter(manager.membership().raft_id)))
+        }
+        None => None,
     }
+}
+
+/// Only a manager without a vote is told to leave: a voter's disk may be needed for a majority.
+fn no_answer(is_voter: bool) -> String {
+    let mut text = "no other manager answers. Start them. If they have moved, start this one with --manager-addr IP:PORT of one of them".to_owned();
+    if !is_voter {
+        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run here: coffer swarm leave --force, and join again");
+    }
+    text
 }

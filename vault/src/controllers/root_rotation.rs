@@ -91,8 +91,8 @@ fn is_quiet(manager: &Manager, state: &State) -> bool {
     !rotates && told.is_none_or(is_done)
 }
 
-/// Whether this manager still uses a certificate of a retired root although its record has a new
-/// one. That happens if it stopped before it had saved the new key.
+/// Whether this manager's certificate is no longer valid, and its record has a different one. That
+/// happens if it stopped before it had saved a new key, and the old root was retired since.
 fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     let chain = manager.tls().chain();
     let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
