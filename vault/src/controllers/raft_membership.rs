@@ -1,7 +1,7 @@
 //! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
 //! records which managers are down. `vault_core::roster` decides the steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,13 +84,27 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     if !standing.is_leader || !standing.is_membership_committed {
         return Ok(false);
     }
-    let mut roster = roster(&standing, &view.state);
+    let take = |roster, step| async move { take(manager, &roster, step).await };
+    try_steps(roster(&standing, &view.state), || consensus.heartbeat_round(), take).await
+}
+
+/// Tries the roster's steps in order until one succeeds.
+async fn try_steps<Round, Taken>(
+    mut roster: Roster,
+    heartbeat_round: impl Fn() -> Round,
+    take: impl Fn(Roster, MembershipStep) -> Taken,
+) -> Result<bool, StepError>
+where
+    Round: Future<Output = BTreeSet<u64>>,
+    Taken: Future<Output = Result<(), StepError>>,
+{
     let mut result = Ok(false);
     for step in roster.steps() {
         if changes_voters(&step) {
-            // Nothing may wait between this round and the step. The read above can take seconds,
-            // and a voter that has died since would leave the new set without a majority.
-            let responsive = consensus.heartbeat_round().await;
+            // Nothing may wait between this round and the step. Reading the roster or a failed step
+            // can take seconds, and a voter that has died since would leave the new set without a
+            // majority.
+            let responsive = heartbeat_round().await;
             for member in &mut roster.members {
                 member.is_responsive = responsive.contains(&member.raft_id);
             }
@@ -98,7 +112,7 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
                 continue;
             }
         }
-        result = take(manager, &roster, step).await.map(|()| true);
+        result = take(roster.clone(), step).await.map(|()| true);
         if result.is_ok() {
             break;
         }
@@ -189,5 +203,72 @@ impl RaftMembership {
         }
         // A new leader has heard from no one yet. A manager that is leaving reports itself down.
         (member.matched.is_some() && node.seat.demotion.is_none()).then_some(NodeStatus::Ready)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::future::ready;
+
+    use vault_core::id::NodeId;
+    use vault_core::node::KeyPin;
+    use vault_core::roster::Member;
+    use vault_core::seat::{Demotion, Seat};
+
+    use super::*;
+
+    /// Voters numbered from 1 that all answered recently. The first one leads.
+    fn voters(count: u8, demoted: &[u8]) -> Roster {
+        let record = |n: u8| Recorded {
+            raft_id: n.into(),
+            id: NodeId::from_entropy([n; 17]),
+            name: format!("m{n}"),
+            addr: format!("a{n}"),
+            seat: Seat {
+                demotion: demoted.contains(&n).then_some(Demotion::Started),
+                ..Seat::with_key(KeyPin([n; 32]))
+            },
+        };
+        let records: Vec<_> = (1..=count).map(record).collect();
+        let member = |record: &Recorded| Member {
+            raft_id: record.raft_id,
+            addr: record.addr.clone(),
+            keys: record.seat.keys(),
+            is_voter: true,
+            is_responsive: true,
+            matched: Some(0),
+        };
+        let members = records.iter().map(member).collect();
+        Roster { leader: 1, members, records, ..Roster::default() }
+    }
+
+    /// Returns the steps that are tried if each one fails, and one voter is dead from the start or
+    /// dies during the first attempt.
+    async fn attempts(roster: Roster, victim: u64, is_dead: bool) -> Vec<MembershipStep> {
+        let all: BTreeSet<_> = roster.members.iter().map(|one| one.raft_id).collect();
+        let (is_dead, tried) = (Cell::new(is_dead), RefCell::new(Vec::new()));
+        let is_alive = |id: &u64| *id != victim || !is_dead.get();
+        let round = || ready(all.iter().copied().filter(is_alive).collect());
+        let take = |_, step| {
+            is_dead.set(true);
+            tried.borrow_mut().push(step);
+            ready(Err(MemberChangeError::NoSuccessor.into()))
+        };
+        try_steps(roster, round, take).await.ok();
+        tried.into_inner()
+    }
+
+    #[tokio::test]
+    async fn a_live_voter_stays_if_another_died_while_the_roster_was_read() {
+        let removal = MembershipStep::SetVoters([1, 2].into());
+        assert_eq!(attempts(voters(3, &[3]), 2, false).await, [removal]);
+        assert_eq!(attempts(voters(3, &[3]), 2, true).await, []);
+    }
+
+    #[tokio::test]
+    async fn a_live_voter_stays_if_another_died_during_an_earlier_step() {
+        let first = MembershipStep::SetVoters([1, 3].into());
+        assert_eq!(attempts(voters(3, &[2, 3]), 2, false).await, [first]);
     }
 }
