@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use tests::engine::{Engine, docker};
 use tests::packages::{conda, debian};
 use tests::wait::PATIENCE;
-use tests::{Node, Run, binaries, skipped, wait_until};
+use tests::{Node, Run, binaries, cluster, skipped, wait_until};
 
 /// Compose, and what of Python it needs.
 const PACKAGES: [&str; 20] = [
@@ -144,6 +144,32 @@ fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
     assert_eq!(down.code, Some(0), "{down:?}");
     wait_until("no mount is left", || !node.run_dir().join("volumes").exists());
     daemon.end();
+}
+
+#[test]
+fn a_container_keeps_its_volume_while_the_node_is_promoted_and_demoted() {
+    let Some(engine) = Engine::for_test() else { return };
+    let (Some(node), Some([manager])) = (node_beside(&engine), cluster::nodes()) else { return };
+    let node = node.with_address();
+    let _daemons = [manager.start_cluster(), node.start()];
+    let id = cluster::add_worker(&node, &manager);
+    manager.secret("db-password", b"initial");
+    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
+    fs::create_dir(node.scratch().path("shop")).unwrap();
+    let shell = |lines: &str| typed(&node, "false", &engine.socket(), lines);
+    wait_until("Docker lists the volume", || shell("docker volume ls -q").stdout == "shop\n");
+    shell("docker run -d --name web --network none -v shop:/run/secrets box:1 sleep 1000")
+        .succeeded();
+    for change in ["promote", "demote"] {
+        manager.coffer(&["node", change, &id]).said();
+        manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
+        wait_until("the container reads the new version", || {
+            let read = shell("docker exec web cat /run/secrets/db-password");
+            assert_eq!(read.code, Some(0), "no read fails meanwhile: {read:?}");
+            read.stdout == change
+        });
+    }
+    shell("docker rm -f web").succeeded();
 }
 
 /// A service that stays, and one that asks it by its name and ends.
