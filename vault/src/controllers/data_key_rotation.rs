@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 use vault_core::command::{Action, Resealed, SealedAt, UseEpoch};
 use vault_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
 use vault_core::pending_actions::PendingActions;
-use vault_core::seal::{DataKey, Epoch, Kind, OpenError, SealContext, Sealed, open, seal};
+use vault_core::seal::{
+    DataKey, Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal,
+};
 use vault_core::state::State;
 use vault_core::versioned::Class;
 
@@ -19,7 +21,7 @@ use super::{Controller, Next, run};
 use crate::manager::{CallError, Manager};
 use crate::os::entropy;
 use crate::raft::{ProposeError, View};
-use crate::storage::keyring::{Keyring, digest_of};
+use crate::storage::keyring::Keyring;
 use crate::storage::keys::KeyChangeError;
 
 /// After a failure, before it is tried again.
@@ -84,7 +86,7 @@ impl Controller for DataKeyRotation {
 #[derive(Default)]
 struct Leading {
     /// The key that it made, and what for.
-    made: Option<(Wish, Epoch)>,
+    made: Option<(Wish, (Epoch, KeyDigest))>,
     /// Since when its disk is locked, and which pending action asked for a key since.
     locked: Option<(u64, Instant)>,
 }
@@ -118,7 +120,7 @@ async fn follow(
     }
     let due = state.pending_actions().due_keys(leading.has_locked(manager, state));
     if !due.is_empty() || state.wanted_epoch() > state.epoch() {
-        begin(manager, (state.wanted_epoch(), due), leading).await?;
+        begin(manager, state.epoch(), (state.wanted_epoch(), due), leading).await?;
     } else if state.epoch() != state.oldest_epoch() {
         reseal(manager).await?;
     }
@@ -136,36 +138,30 @@ impl Leading {
     }
 }
 
-/// Has a new key come into use.
-async fn begin(manager: &Manager, wish: Wish, leading: &mut Leading) -> Result<(), RotationError> {
-    let epoch = match &leading.made {
-        Some((known, epoch)) if *known == wish => *epoch,
-        _ => new_key(manager, &wish)?,
+/// Puts a new key into use. It is always one that this process generated: any other key in the
+/// keyring may be known to a manager that has left since.
+async fn begin(
+    manager: &Manager,
+    in_use: Epoch,
+    wish: Wish,
+    leading: &mut Leading,
+) -> Result<(), RotationError> {
+    let is_usable = |(epoch, digest): (Epoch, KeyDigest)| {
+        epoch > in_use && manager.keys().ring().has((epoch, Some(digest)))
+    };
+    let (epoch, digest) = match &leading.made {
+        Some((known, key)) if *known == wish && is_usable(*key) => *key,
+        _ => {
+            let key = manager.keys().add_epoch(in_use, !manager.consensus().is_alone())?;
+            tracing::info!(epoch = key.0.0, "a new data key was made");
+            key
+        }
     };
     let fulfils = wish.1.clone();
-    leading.made = Some((wish, epoch));
-    let ring = manager.keys().ring();
-    let Some(key) = ring.key(epoch) else {
-        leading.made = None;
-        return Err(RotationError::KeyGone { epoch: epoch.0 });
-    };
-    let digest = Some(digest_of(key));
+    leading.made = Some((wish, (epoch, digest)));
     // Replication sends the key ahead of this entry, so a majority has it once the entry commits.
-    manager.act(Action::UseEpoch(UseEpoch { epoch, digest, fulfils })).await?;
+    manager.act(Action::UseEpoch(UseEpoch { epoch, digest: Some(digest), fulfils })).await?;
     reseal(manager).await
-}
-
-/// A key that nobody had before. One that is there already may have been given to a manager that went since;
-/// where there never was another one, that cannot be.
-fn new_key(manager: &Manager, (wanted, pending_actions): &Wish) -> Result<Epoch, RotationError> {
-    let is_alone = manager.consensus().is_alone();
-    let newest = manager.keys().ring().newest().epoch;
-    if is_alone && pending_actions.is_empty() && newest >= *wanted {
-        return Ok(newest);
-    }
-    let epoch = manager.keys().add_epoch(!is_alone)?;
-    tracing::info!(epoch = epoch.0, "a new data key was made");
-    Ok(epoch)
 }
 
 /// Seals everything under the key in use, which may be another leader's by now.

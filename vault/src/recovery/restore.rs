@@ -103,7 +103,8 @@ async fn make(
     let member = own_member(membership, &node);
     view.state = view.state.alone(node);
     let view = adopt(view, member);
-    view.write_snapshot(folder.folder(SNAPSHOTS)?, keyring.newest(), membership.cluster)?;
+    let key = keyring.in_use(view.state.key_in_use());
+    view.write_snapshot(folder.folder(SNAPSHOTS)?, key, membership.cluster)?;
     drop(view);
     let disk_key = DiskKey::filled(entropy::fill)?;
     let files = Files { folder, disk_key, keyring, membership, credentials, peer };

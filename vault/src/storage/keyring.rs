@@ -22,6 +22,8 @@ const ENTRY_BYTES: usize = 4 + KEY_BYTES;
 
 /// No key is of this epoch: what is sealed under it is refused.
 const NEVER: Epoch = Epoch(0);
+/// How far ahead of the epoch in use the keys of 16 unfinished rotations can be.
+const LEAD_MAX: u32 = 16 << u16::BITS;
 /// What a key's digest is made of besides its epoch.
 const DIGEST_LABEL: &[u8] = b"coffer data key";
 
@@ -64,16 +66,20 @@ impl Keyring {
         Ok(Self { keys: vec![(Epoch(1), Arc::new(Guarded::filled(KEY_BYTES, fill)?))] })
     }
 
-    /// The same keys and one more, `skip` numbers behind the newest; `fill` writes its random bytes in place.
-    pub fn with_new_epoch(
-        &self,
-        skip: u16,
-        fill: impl FnOnce(&mut [u8]),
-    ) -> Result<Self, GuardError> {
-        let next = self.newest().epoch.0.saturating_add(1).saturating_add(u32::from(skip));
-        let next = Epoch(next);
+    /// Returns an unused epoch after `in_use`, leaving out `skip` numbers. It follows the keys that
+    /// earlier leaders generated, unless they are implausibly far ahead: any member can send keys.
+    pub fn next_epoch(&self, in_use: Epoch, skip: u16) -> Option<Epoch> {
+        let plausible = self.epochs().filter(|one| one.0.saturating_sub(in_use.0) <= LEAD_MAX);
+        let first = plausible.fold(in_use, Epoch::max).0.checked_add(1 + u32::from(skip))?;
+        (first..=u32::MAX).map(Epoch).find(|epoch| self.key(*epoch).is_none())
+    }
+
+    /// The same keys, with a new one for an epoch; `fill` writes its bytes in place.
+    pub fn with_key(&self, epoch: Epoch, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         let mut keys = self.keys.clone();
-        keys.push((next, Arc::new(Guarded::filled(KEY_BYTES, fill)?)));
+        keys.retain(|(known, _)| *known != epoch);
+        keys.push((epoch, Arc::new(Guarded::filled(KEY_BYTES, fill)?)));
+        keys.sort_by_key(|(known, _)| *known);
         Ok(Self { keys })
     }
 
@@ -119,15 +125,10 @@ impl Keyring {
 
     /// The same keys, with another one for an epoch.
     pub fn with_other(&self, epoch: Epoch, key: &[u8; KEY_BYTES]) -> Result<Self, GuardError> {
-        let other = Arc::new(Guarded::filled(KEY_BYTES, |bytes| bytes.copy_from_slice(key))?);
-        let mut keys = self.keys.clone();
-        keys.retain(|(known, _)| *known != epoch);
-        keys.push((epoch, other));
-        keys.sort_by_key(|(known, _)| *known);
-        Ok(Self { keys })
+        self.with_key(epoch, |bytes| bytes.copy_from_slice(key))
     }
 
-    /// The key that was made last.
+    /// The key with the highest epoch. It may never come into use.
     pub fn newest(&self) -> DataKey<'_> {
         let (epoch, key) = self.keys.last().expect("a keyring is never empty");
         DataKey { epoch: *epoch, bytes: exposed(key) }
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn epochs_are_added_at_the_end_and_dropped_at_the_start() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
-        let ring = ring.with_new_epoch(0, |key| key.fill(2)).unwrap();
+        let ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
         assert_eq!(ring.newest().bytes, &[2; 32]);
         assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(2)]);
         let ring = ring.without_before(Epoch(2));
@@ -209,10 +210,32 @@ mod tests {
     }
 
     #[test]
+    fn the_next_epoch_is_always_an_unused_one() {
+        let ring = |epochs: &[u32]| {
+            let keys = epochs.iter().map(|epoch| (Epoch(*epoch), Zeroizing::new([1; KEY_BYTES])));
+            Keyring::from_keys(&keys.collect()).unwrap().unwrap()
+        };
+        let edge = 1 + LEAD_MAX;
+        for (epochs, skip, expected) in [
+            (&[1][..], 0, 2),
+            (&[1], 4, 6),
+            (&[1, 9], 0, 10),
+            (&[1, u32::MAX], 0, 2),
+            (&[1, edge, edge + 1, edge + 2], 0, edge + 3),
+        ] {
+            assert_eq!(
+                ring(epochs).next_epoch(Epoch(1), skip),
+                Some(Epoch(expected)),
+                "{epochs:?}"
+            );
+        }
+        assert_eq!(ring(&[u32::MAX]).next_epoch(Epoch(u32::MAX), 0), None);
+    }
+
+    #[test]
     fn a_key_that_too_few_may_have_seals_nothing() {
         let first = Keyring::first(|key| key.fill(1)).unwrap();
-        let ring = first.with_new_epoch(4, |key| key.fill(2)).unwrap();
-        assert_eq!(ring.newest().epoch, Epoch(6), "four numbers are left out");
+        let ring = first.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         for (in_use, sealing) in [(1, 1), (5, 1), (6, 6), (7, 6)] {
             assert_eq!(ring.in_use((Epoch(in_use), None)).epoch, Epoch(sealing), "{in_use}");
         }
@@ -240,7 +263,7 @@ mod tests {
     #[test]
     fn another_key_of_the_number_in_use_seals_nothing_and_is_exchanged() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
-        let ring = ring.with_new_epoch(4, |key| key.fill(2)).unwrap();
+        let ring = ring.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         let other = ring.with_other(Epoch(6), &[3; KEY_BYTES]).unwrap();
         let digest = |ring: &Keyring| ring.key(Epoch(6)).map(digest_of);
         let meant = (Epoch(6), digest(&ring));

@@ -23,6 +23,8 @@ pub enum KeyChangeError {
     Io(#[from] io::Error),
     #[error("no memory for a data key")]
     Memory(#[from] GuardError),
+    #[error("all numbers for data keys are used up")]
+    Exhausted,
 }
 
 /// The keyring, and where it is kept.
@@ -54,13 +56,18 @@ impl Keys {
 
     /// Adds a data key. It is on the disk before anything can be sealed under it. Where there are other
     /// managers its number is drawn: a leader that was lost may have made another key and told only some.
-    pub fn add_epoch(&self, has_peers: bool) -> Result<Epoch, KeyChangeError> {
+    pub fn add_epoch(
+        &self,
+        in_use: Epoch,
+        has_peers: bool,
+    ) -> Result<(Epoch, KeyDigest), KeyChangeError> {
         let _changing = self.changing.lock();
         let skip = if has_peers { u16::from_le_bytes(entropy::random()) } else { 0 };
-        let ring = self.ring().with_new_epoch(skip, entropy::fill)?;
-        let epoch = ring.newest().epoch;
+        let epoch = self.ring().next_epoch(in_use, skip).ok_or(KeyChangeError::Exhausted)?;
+        let ring = self.ring().with_key(epoch, entropy::fill)?;
+        let digest = keyring::digest_of(ring.key(epoch).expect("it was just added"));
         self.keep(ring)?;
-        Ok(epoch)
+        Ok((epoch, digest))
     }
 
     /// Copies of all keys, to be carried to another manager.
@@ -151,9 +158,9 @@ mod tests {
         let folder = RealFolder::open(home.path()).unwrap();
         let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
-        let own = ring.with_new_epoch(0, |key| key.fill(2)).unwrap();
+        let own = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
         let keys = Keys::new(own, Arc::new(folder), Arc::clone(&disk_key), Vec::new());
-        let theirs = ring.with_new_epoch(0, |key| key.fill(3)).unwrap();
+        let theirs = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
         let meant = (Epoch(2), Some(keyring::digest_of(theirs.newest())));
         let carried = |bytes: [u8; 2]| -> Carried {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];

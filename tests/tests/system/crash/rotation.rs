@@ -171,7 +171,7 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
     running.stop().await;
 
     let mut outage = Outage::of(&disk);
-    let mut least = [Epoch(1); 2];
+    let mut rotated = [false; 2];
     let (mut is_rotating, mut states, mut unfinished) = (false, 0, 0);
     while let Some(operation) = outage.step() {
         match operation {
@@ -184,20 +184,22 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
         }
         // Killed; and without power, when nothing was kept that had not to be.
         let lost = outage.image(&vec![Fate::Lost; outage.pending().len()]);
-        for (again, least) in [outage.killed(), FaultyDisk::from(lost)].iter().zip(&mut least) {
+        for (again, was_rotated) in
+            [outage.killed(), FaultyDisk::from(lost)].iter().zip(&mut rotated)
+        {
             let running = Running::on(again, &scratch).await;
             unfinished += usize::from(running.is_rotating());
             running.read_all();
             running.until_rotated().await;
             // Before the wish is in the log, nobody has asked for anything; from then on for ever.
-            let newest = running.manager.keys().ring().newest().epoch;
-            assert!(newest >= *least, "after {operation:?}");
-            *least = newest;
+            let is_rotated = running.manager.keys().ring().key(Epoch(1)).is_none();
+            assert!(is_rotated || !*was_rotated, "after {operation:?}");
+            *was_rotated = is_rotated;
             running.stop().await;
             states += 1;
         }
     }
-    assert_eq!(least, [Epoch(2); 2]);
+    assert_eq!(rotated, [true; 2]);
     println!("{states} states, {unfinished} of them in the middle");
     assert!(unfinished > 5 && states > unfinished, "{states}, {unfinished}");
 }
