@@ -1,5 +1,7 @@
 //! What the log holds, and what comes of it.
 
+mod forwarding;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 

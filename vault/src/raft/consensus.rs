@@ -11,7 +11,7 @@ use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use vault_core::command::{Action, Command, Outcome};
+use vault_core::command::{Command, Outcome};
 use vault_core::feature::Level;
 use vault_core::id::ClusterId;
 use vault_core::limits::LEADER_SILENT_MS;
@@ -293,10 +293,9 @@ impl Consensus {
         Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
     }
 
-    /// Whether a command may go to another leader. A new data key must not: only the manager that
-    /// generated it can send it ahead of the entry.
+    /// Whether a command may go to another leader.
     fn may_forward(&self, command: &Command) -> bool {
-        !self.is_alone() && !matches!(command.action, Action::UseEpoch(_))
+        !self.is_alone() && !command.action.is_leader_only()
     }
 
     /// Waits a moment before the next try, or until the leader changes. Fails if Raft has stopped,

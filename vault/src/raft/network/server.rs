@@ -307,6 +307,10 @@ impl RaftCalls for Door {
         let command = request.into_inner().command;
         let command = command.ok_or_else(|| Status::invalid_argument("no command"))?;
         let mut command = codec::command_from(command, Level::known()).map_err(garbled)?;
+        let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
+        if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
+            return Err(Status::permission_denied("this manager may not propose that change"));
+        }
         let applied = self.views.borrow().state.clock();
         command.at = self.stamps.next(applied);
         #[cfg(debug_assertions)]
