@@ -167,9 +167,18 @@ impl Impostor {
         addr: &str,
         answers: &[(&str, Vec<u8>)],
     ) -> FalseManager {
+        Self::serve_with(&Tls::new(credentials).expect("it can be used"), addr, answers)
+    }
+
+    /// The same with its peer key, too.
+    pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
+        Self::serve_with(&self.tls, addr, answers)
+    }
+
+    fn serve_with(tls: &Tls, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        let acceptor = TlsAcceptor::from(Tls::new(credentials).expect("it can be used").server());
+        let acceptor = TlsAcceptor::from(tls.server());
         let listener = runtime.block_on(TcpListener::bind(addr)).expect("nobody else is there");
         let heard = Arc::default();
         let by_path = answers.iter().map(|(path, answer)| ((*path).to_owned(), answer.clone()));

@@ -10,6 +10,7 @@ mod fire;
 mod frames;
 mod identity;
 mod judges;
+mod liars;
 mod members;
 mod old_managers;
 mod open;

@@ -1,5 +1,7 @@
 //! What somebody should look at: facts in, warnings out, each with its cure.
 
+mod raft;
+
 use std::collections::BTreeMap;
 
 use pki::validity::Validity;
@@ -9,12 +11,11 @@ use crate::backups::Backups;
 use crate::clocks::{Difference, against_most};
 use crate::id::NodeId;
 use crate::limits::{
-    BACKUPS_WANTED_AFTER_SECS, CAUGHT_UP_ENTRIES, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS,
-    CLOCK_WARN_NS, ENGINES_NAMED_MAX, MANAGER_SILENT_MS, ROOT_WARN_SECS,
-    STORED_CERTIFICATE_WARN_SECS,
+    BACKUPS_WANTED_AFTER_SECS, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS,
+    ENGINES_NAMED_MAX, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
 };
 use crate::peer_set::Exclusion;
-use crate::roster::{Obstacle, Roster};
+use crate::roster::Roster;
 use crate::schedule::ServiceTroubles;
 use crate::time::{Civil, Timestamp};
 
@@ -66,6 +67,8 @@ pub struct Facts {
     pub missing: Vec<String>,
     /// Another manager's report that the cluster continues without this one.
     pub exclusion: Option<Exclusion>,
+    /// The addresses of two managers that each report the other's removal.
+    pub dispute: Option<[String; 2]>,
     /// The leader's view of the managers. Empty if no leader has reported it.
     pub roster: Roster,
     pub last_index: u64,
@@ -141,10 +144,10 @@ pub struct Warning {
 /// All warnings, urgent ones first. Every manager of a cluster that is whole gives the same.
 pub fn warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
-    consensus(facts, &mut all);
-    managers(facts, &mut all);
-    membership(&facts.roster, &mut all);
-    unlock_key(facts, &mut all);
+    raft::consensus(facts, &mut all);
+    raft::managers(facts, &mut all);
+    raft::membership(&facts.roster, &mut all);
+    raft::unlock_key(facts, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);
     backups(facts, &mut all);
@@ -173,143 +176,6 @@ pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
 
 fn warning(is_urgent: bool, text: impl Into<String>, cure: impl Into<String>) -> Warning {
     Warning { text: text.into(), cure: cure.into(), is_urgent }
-}
-
-fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
-    match &facts.exclusion {
-        Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
-            true,
-            format!("there are two clusters with this ID: a manager at {addr} went on without this one"),
-            "keep one of them; on each manager of the other: coffer swarm leave --force, then join again",
-        )),
-        Some(Exclusion::Superseded(addr)) => all.push(warning(
-            true,
-            format!("the other managers went on without this one: {addr} belongs to a new cluster that was made since"),
-            "here: coffer swarm leave --force, then join again with the command that coffer swarm join-token manager shows there",
-        )),
-        None if facts.has_leader && facts.has_failed_read => all.push(warning(
-            true,
-            "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
-            "use another manager or --stale; if this lasts, check this manager's disk and network",
-        )),
-        Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
-        Some(Exclusion::Removed(addr)) => all.push(warning(
-            true,
-            format!("this manager was removed from the cluster, according to the manager at {addr}"),
-            "confirm that with coffer node ls on a working manager; then here: coffer swarm leave --force, and join again",
-        )),
-        None => all.push(warning(
-            true,
-            format!(
-                "{NO_LEADER}{}: changes fail, and so do reads without --stale",
-                missing(&facts.missing)
-            ),
-            format!(
-                "{}start managers until more than half of them run; if they have other addresses now, with --advertise-addr and --manager-addr; if they are lost for good: coffer swarm init --force-new-cluster",
-                unlock_hint(facts, "each manager that restarted")
-            ),
-        )),
-    }
-}
-
-/// Who should run for there to be a leader.
-fn missing(hostnames: &[String]) -> String {
-    match hostnames {
-        [] => String::new(),
-        [one] => format!(", and {one} does not answer"),
-        several => format!(", and {} do not answer", several.join(", ")),
-    }
-}
-
-fn managers(facts: &Facts, all: &mut Vec<Warning>) {
-    let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
-    for manager in &facts.managers {
-        let name = &manager.hostname;
-        if manager.silent_ms.is_some_and(|silent| silent >= MANAGER_SILENT_MS) {
-            all.push(warning(
-                true,
-                format!("manager {name} does not answer"),
-                format!(
-                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote, then coffer node rm",
-                    unlock_hint(facts, name)
-                ),
-            ));
-        } else if manager
-            .matched
-            .is_some_and(|at| facts.last_index.saturating_sub(at) > CAUGHT_UP_ENTRIES)
-        {
-            let behind = facts.last_index.saturating_sub(manager.matched.unwrap_or(0));
-            all.push(warning(
-                false,
-                format!("manager {name} is {behind} entries behind"),
-                format!("wait; if it stays so, look at disk and network of {name}"),
-            ));
-        }
-    }
-    if voters == 2 {
-        all.push(warning(
-            false,
-            "two managers are no safer than one: if either is lost, nothing can be changed",
-            "add a third: coffer swarm join-token manager",
-        ));
-    }
-    if facts.is_rotating {
-        all.push(warning(
-            false,
-            "values are being re-encrypted under a new data key",
-            "you need do nothing",
-        ));
-    }
-}
-
-fn membership(roster: &Roster, all: &mut Vec<Warning>) {
-    for record in &roster.records {
-        let (name, id) = (&record.name, record.id);
-        if let Some(obstacle) = roster.role_obstacle(record) {
-            let (change, undo) = match record.seat.demotion {
-                Some(_) => ("demotion", "promote"),
-                None => ("promotion", "demote"),
-            };
-            all.push(warning(
-                false,
-                format!("the {change} of {name} has not finished: {obstacle}"),
-                format!("it continues by itself; to cancel it: coffer node {undo} {id}"),
-            ));
-        }
-        if let Some(obstacle @ Obstacle::Voters(_)) = roster.key_obstacle(record) {
-            all.push(warning(
-                false,
-                format!("manager {name} still uses its old peer key: {obstacle}"),
-                "until then, an old copy of its disk is accepted as that manager",
-            ));
-        }
-        if roster.has_missed_removal(record) {
-            all.push(warning(
-                false,
-                format!("manager {name} has not seen the removal of another manager yet"),
-                format!("start {name} while the other managers are running, or demote it"),
-            ));
-        }
-    }
-}
-
-/// Returns the first thing to try when managers are silent. A locked one looks dead to the others.
-fn unlock_hint(facts: &Facts, managers: &str) -> String {
-    if facts.has_autolock {
-        format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")
-    } else {
-        String::new()
-    }
-}
-
-fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
-    if facts.is_unlock_key_pending {
-        all.push(warning(
-            false,
-            "a new unlock key is pending: the command that created it did not finish",
-            "run coffer swarm unlock-key, which shows the key and activates it, and store the key",
-        ));
-    }
 }
 
 fn resources(facts: &Facts, all: &mut Vec<Warning>) {

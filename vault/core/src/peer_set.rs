@@ -80,9 +80,10 @@ impl PeerSet {
 
     fn merge_offers(&mut self) {
         let MemberList { index, mut members } = self.known().clone();
-        let offers = self.offers.iter().filter(|(author, offer)| {
-            offer.index > index && self.is_known(**author) && !self.is_shunned(**author)
-        });
+        let offers = self
+            .offers
+            .iter()
+            .filter(|(author, offer)| offer.index > index && self.is_credible(**author));
         for offered in offers.flat_map(|(_, offer)| &offer.members) {
             match members.iter_mut().find(|member| member.raft_id == offered.raft_id) {
                 Some(member) => member.keys.extend(&offered.keys),
@@ -98,12 +99,27 @@ impl PeerSet {
         (!self.is_shunned(member.raft_id)).then_some(member)
     }
 
-    /// Whether a member is refused because a peer has applied its removal. A removed manager may
-    /// lie about the others, so a report is ignored if its author is accused more often than its
-    /// subject.
+    /// Whether a member is refused because a peer reports its removal. If two accuse each other,
+    /// both are: removed managers may lie, and may outnumber the informed ones that answer.
     pub fn is_shunned(&self, raft_id: u64) -> bool {
-        let count = self.accusers(raft_id).count();
-        self.accusers(raft_id).any(|accuser| self.accusers(accuser).count() <= count)
+        self.accusers(raft_id).next().is_some()
+    }
+
+    /// Whether a peer's reports about this manager count.
+    pub fn is_credible(&self, raft_id: u64) -> bool {
+        self.is_known(raft_id) && !self.is_shunned(raft_id)
+    }
+
+    /// Returns the addresses of two members that each report the other's removal. One of them lies.
+    pub fn dispute(&self) -> Option<[String; 2]> {
+        let members = &self.known().members;
+        let accuses = |one: &ListedManager, other: &ListedManager| {
+            one.raft_id != other.raft_id && self.accusers(other.raft_id).any(|id| id == one.raft_id)
+        };
+        let mut pairs =
+            members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
+        let (one, other) = pairs.find(|(one, other)| accuses(one, other) && accuses(other, one))?;
+        Some([one.addr.clone(), other.addr.clone()])
     }
 
     fn accusers(&self, raft_id: u64) -> impl Iterator<Item = u64> {

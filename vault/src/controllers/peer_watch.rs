@@ -81,8 +81,8 @@ async fn hear_from_all_peers(manager: &Manager) {
             peers.extend(reply.peer);
             addresses.insert(reply.addr);
         }
-        let is_done = |id: u64| peers.contains(&id) || manager.dialer().is_shunned(id);
-        if manager.peers().iter().all(|peer| is_done(peer.raft_id)) {
+        // Also from those reported as removed, or a liar could end the wait by accusing everyone.
+        if manager.peers().iter().all(|peer| peers.contains(&peer.raft_id)) {
             return;
         }
         sleep(CHECK_EVERY).await;
@@ -98,12 +98,16 @@ fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let (own, members) = (manager.membership().raft_id, manager.consensus().standing().members);
     let keeps_vote = members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_going);
     let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
-    is_removal_certain(replies, !keeps_vote || demotion(manager).is_some(), other_voters)
+    is_removal_certain(
+        &manager.credible(replies.to_vec()),
+        !keeps_vote || demotion(manager).is_some(),
+        other_voters,
+    )
 }
 
 /// Describes why this manager has no leader, if the probes explain it.
 fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
-    match manager.probes().exclusion() {
+    match manager.exclusion() {
         Some(Exclusion::Superseded(addr)) => Some(format!(
             "this cluster was recovered without this manager, according to {addr}: see coffer status"
         )),

@@ -71,16 +71,23 @@ impl Probes {
     pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
         self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|at| at == addr))
     }
-
-    /// Returns the latest report that the cluster continues without this manager.
-    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
-        exclusion(&self.0.lock().replies.values().cloned().collect::<Vec<_>>())
-    }
 }
 
 impl Manager {
     pub(crate) fn probes(&self) -> &Probes {
         &self.probes
+    }
+
+    /// Returns the latest credible report that the cluster continues without this manager.
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
+        let replies = self.probes.0.lock().replies.values().cloned().collect();
+        exclusion(&self.credible(replies))
+    }
+
+    /// Drops the replies of unknown keys, and of managers that were reported as removed.
+    pub(crate) fn credible(&self, mut replies: Vec<ProbeReply>) -> Vec<ProbeReply> {
+        replies.retain(|reply| reply.peer.is_some_and(|id| self.dialer.is_credible(id)));
+        replies
     }
 
     /// Returns the address that this manager announces. It is empty if none is known.
@@ -136,8 +143,7 @@ impl Manager {
         limit: Duration,
     ) -> Vec<ProbeReply> {
         let probes = addresses.into_iter().map(|addr| self.probe_and_remember(addr, limit));
-        let replies = join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten();
-        replies.filter(|reply| !reply.peer.is_some_and(|id| self.dialer.is_shunned(id))).collect()
+        join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten().collect()
     }
 
     async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {

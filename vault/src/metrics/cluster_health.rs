@@ -85,7 +85,8 @@ impl ClusterHealth {
             has_leader,
             has_failed_read: has_read == Some(false),
             missing: missing.map(|one| one.facts.hostname.clone()).collect(),
-            exclusion: manager.probes().exclusion(),
+            exclusion: manager.exclusion(),
+            dispute: manager.dialer().dispute(),
             roster: if has_leader && is_informed {
                 roster(&standing, state)
             } else {

@@ -179,7 +179,7 @@ async fn request_demotion(manager: &Manager) {
 /// that removes a manager is not replicated to it, so it has to ask.
 async fn excluded(manager: &Manager) {
     let is_out = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
-    while !manager.probe_peers().await.iter().any(is_out) {
+    while !manager.credible(manager.probe_peers().await).iter().any(is_out) {
         sleep(CHECK_EVERY).await;
     }
 }

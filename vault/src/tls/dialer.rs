@@ -126,6 +126,16 @@ impl Dialer {
         self.directory.lock().peers.is_shunned(raft_id)
     }
 
+    /// Whether a peer's reports about this manager count.
+    pub(crate) fn is_credible(&self, raft_id: u64) -> bool {
+        self.directory.lock().peers.is_credible(raft_id)
+    }
+
+    /// Returns the addresses of two members that each report the other's removal.
+    pub(crate) fn dispute(&self) -> Option<[String; 2]> {
+        self.directory.lock().peers.dispute()
+    }
+
     /// Returns all members, including this manager, with the addresses in the membership.
     pub(crate) fn members(&self) -> Vec<ListedManager> {
         self.directory.lock().peers.members().to_vec()

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::backups::{Failed, Schedule};
+use crate::limits::{CAUGHT_UP_ENTRIES, MANAGER_SILENT_MS};
 
 fn healthy() -> Facts {
     let manager = |name: &str| ManagerFacts {
@@ -21,6 +22,7 @@ fn healthy() -> Facts {
         has_failed_read: false,
         missing: Vec::new(),
         exclusion: None,
+        dispute: None,
         roster: Roster::default(),
         last_index: 100,
         managers: ["a", "b", "c"].map(manager).into(),

@@ -77,15 +77,25 @@ fn a_reply_from_an_unknown_key_proves_nothing() {
 
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_is_shunned_and_its_lies_are_outvoted() {
+fn a_removed_manager_is_shunned_whatever_it_reports() {
     let mut peers = PeerSet::default();
     peers.set_logged(list(5, &[1, 2, 3, 4]), Vec::new());
     peers.report_removals(2, [4].into());
-    assert_eq!(accepted(&peers), [1, 2, 3]);
+    assert_eq!((accepted(&peers), peers.dispute()), (vec![1, 2, 3], None));
     peers.report_removals(4, [2, 3].into());
     assert_eq!(accepted(&peers), [1], "one word against another");
-    peers.report_removals(3, [4].into());
-    assert_eq!(accepted(&peers), [1, 2, 3]);
+    assert!(peers.dispute().is_some());
+}
+
+#[test]
+fn two_removed_managers_do_not_outvote_an_informed_one() {
+    let mut peers = PeerSet::default();
+    peers.set_logged(list(5, &[1, 2, 3, 4, 5]), Vec::new());
+    peers.report_removals(2, [4, 5].into());
+    for liar in [4, 5] {
+        peers.report_removals(liar, [2, 3].into());
+    }
+    assert_eq!(accepted(&peers), [1]);
 }
 
 #[test]

@@ -1,0 +1,154 @@
+//! Managers that lie after their removal, or prepare for it while they are still members.
+
+use std::time::Instant;
+
+use prost::Message;
+use proto::stored::{self, change_seat::Change};
+use proto::v1::{self, ProbeResponse};
+use tests::cluster::{form, id, leader, nodes, wait_for_write};
+use tests::impostor::{FalseManager, membership, peer_keys};
+use tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
+use tonic::Code;
+use vault_core::limits::START_PROBE_MAX;
+
+use super::settled;
+
+const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
+
+fn remove(by: &Node, node_id: &str) {
+    wait_for_write(by);
+    by.coffer(&["node", "demote", node_id]).succeeded();
+    by.coffer(&["node", "rm", "--force", node_id]).succeeded();
+}
+
+/// Managers 0 and 1 keep running and remove those after 2, while 2 is off. The removed ones then
+/// answer probes with `reply`.
+fn removed_unseen(
+    nodes: &[Node],
+    reply: impl Fn() -> ProbeResponse,
+) -> (Vec<Daemon<'_>>, Vec<(Impostor, FalseManager)>) {
+    let mut daemons = form(nodes);
+    settled(nodes);
+    let stolen: Vec<_> = nodes[3..].iter().map(Impostor::of).collect();
+    daemons.remove(2).kill();
+    let liars = stolen.into_iter().zip(&nodes[3..]).map(|(impostor, node)| {
+        remove(&nodes[0], &impostor.id());
+        daemons.remove(2).kill();
+        let addr = node.address().unwrap();
+        let reply = ProbeResponse { node_id: impostor.id(), addr: addr.to_owned(), ..reply() };
+        let answers = [("/coffer.v1.Peers/Probe", reply.encode_to_vec())];
+        let server = impostor.serve_as_peer(addr, &answers);
+        (impostor, server)
+    });
+    let liars = liars.collect();
+    (daemons, liars)
+}
+
+fn accusing(nodes: &[Node]) -> ProbeResponse {
+    let removed = nodes.iter().map(|node| membership(node).raft_id).collect();
+    ProbeResponse { removed, ..ProbeResponse::default() }
+}
+
+/// Returns the status code of a call that any accepted member may make.
+fn read_index(impostor: &Impostor, to: &Node) -> Code {
+    let answer = impostor.call(to, "/coffer.v1.Raft/ReadIndex", &v1::ReadIndexRequest {});
+    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+}
+
+#[test]
+fn two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing() {
+    let Some(nodes) = nodes::<5>() else { return };
+    let (_daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
+    let victim = &nodes[2];
+    let daemon = victim.start();
+    wait_until("it reports the dispute", || {
+        victim.coffer(&["status"]).stdout.contains("each report that the other was removed")
+    });
+    for (liar, _) in &liars {
+        wait_until("it refuses the liar", || read_index(liar, victim) == Code::PermissionDenied);
+    }
+    let refused = victim.coffer(&FORCE);
+    assert!(refused.code == Some(1) && refused.stderr.contains("has a leader"), "{refused:?}");
+    // The remedy that `status` gives.
+    drop(liars);
+    daemon.end();
+    let _daemon = victim.start();
+    wait_for_write(victim);
+}
+
+#[test]
+fn a_liar_does_not_shorten_the_wait_for_informed_managers() {
+    let Some(nodes) = nodes::<4>() else { return };
+    let (daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
+    daemons.into_iter().for_each(Daemon::kill);
+    let start = Instant::now();
+    let _daemon = nodes[2].start();
+    wait_until("it accepts Raft calls", || {
+        read_index(&liars[0].0, &nodes[2]) == Code::FailedPrecondition
+    });
+    assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
+}
+
+#[test]
+fn a_removed_manager_raises_no_alarm_about_a_second_cluster() {
+    let Some(nodes) = nodes::<4>() else { return };
+    let lie = || ProbeResponse { recovery_epoch: 99, ..ProbeResponse::default() };
+    let (_daemons, liars) = removed_unseen(&nodes, lie);
+    let _daemon = nodes[2].start();
+    wait_for_write(&nodes[2]);
+    assert!(!liars[0].1.heard().is_empty(), "the liar was asked");
+    let status = nodes[2].coffer(&["status"]);
+    assert!(!status.stdout.contains("two clusters"), "{status:?}");
+}
+
+#[test]
+fn a_data_key_that_a_manager_planted_is_never_used_after_its_removal() {
+    let Some(nodes) = nodes::<2>() else { return };
+    let daemons = form(&nodes);
+    settled(&nodes);
+    let (victim, impostor) = (&nodes[0], Impostor::of(&nodes[1]));
+    victim.secret("before", b"value");
+    let planted = [7; 32];
+    let append = v1::RaftAppendRequest {
+        vote: Some(v1::RaftVote { term: 0, node: impostor.raft_id(), committed: true }),
+        keys: vec![v1::DataKey { epoch: u32::MAX, key: planted.to_vec() }],
+        ..v1::RaftAppendRequest::default()
+    };
+    impostor.exchange(victim, "/coffer.v1.Raft/Append", vec![append.encode_to_vec()]).unwrap();
+    let others = || {
+        let ring = KeyFiles::of(victim).keyring;
+        let others = ring.epochs().filter(|epoch| ring.key(*epoch).unwrap().bytes != &planted);
+        others.collect::<Vec<_>>()
+    };
+    let is_replaced = |old: &[_]| matches!(&others()[..], [new] if !old.contains(new));
+    let old = others();
+    victim.coffer(&["node", "demote", &impostor.id()]).succeeded();
+    wait_until("the removal brings a fresh key", || is_replaced(&old));
+    let old = others();
+    victim.coffer(&["swarm", "rotate-keys"]).succeeded();
+    wait_until("so does a rotation on a lone manager", || is_replaced(&old));
+    daemons.into_iter().for_each(Daemon::kill);
+    let _daemon = victim.start();
+    assert_eq!(victim.coffer(&["secret", "read", "before"]).stdout, "value");
+}
+
+#[test]
+fn a_follower_cannot_change_another_managers_seat() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let _daemons = form(&nodes);
+    settled(&nodes);
+    let lead = leader(&nodes.each_ref());
+    let (impostor, victim) = (Impostor::of(&nodes[(lead + 1) % 3]), &nodes[(lead + 2) % 3]);
+    let old = peer_keys(victim).unwrap().current.pin().0.to_vec();
+    let keys = stored::PeerKeyPair { old, new: vec![7; 32] };
+    let confirm = Change::ConfirmKey(keys.new.clone());
+    for change in [Change::AddKey(keys.clone()), Change::Admit(keys), confirm] {
+        let raft_id = membership(victim).raft_id;
+        let seat = stored::ChangeSeat { id: id(victim), raft_id, change: Some(change) };
+        let action = Some(stored::command::Action::ChangeSeat(seat));
+        let command = Some(stored::Command { action, ..stored::Command::default() });
+        let answer =
+            impostor.call(&nodes[lead], "/coffer.v1.Raft/Propose", &v1::ProposeRequest { command });
+        assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied);
+    }
+}

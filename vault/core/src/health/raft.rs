@@ -1,0 +1,150 @@
+//! Warnings about the leader, the managers and their roles.
+
+use super::{Facts, NO_LEADER, Warning, warning};
+use crate::limits::{CAUGHT_UP_ENTRIES, MANAGER_SILENT_MS};
+use crate::peer_set::Exclusion;
+use crate::roster::{Obstacle, Roster};
+
+pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
+    if let Some([one, other]) = &facts.dispute {
+        return all.push(warning(
+            true,
+            format!("the managers at {one} and {other} each report that the other was removed, so this one ignores both"),
+            "someone is using a removed manager's disk. Stop or block the machine that you removed, then restart cofferd here",
+        ));
+    }
+    match &facts.exclusion {
+        Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
+            true,
+            format!("there are two clusters with this ID: a manager at {addr} went on without this one"),
+            "keep one of them; on each manager of the other: coffer swarm leave --force, then join again",
+        )),
+        Some(Exclusion::Superseded(addr)) => all.push(warning(
+            true,
+            format!("the other managers went on without this one: {addr} belongs to a new cluster that was made since"),
+            "here: coffer swarm leave --force, then join again with the command that coffer swarm join-token manager shows there",
+        )),
+        None if facts.has_leader && facts.has_failed_read => all.push(warning(
+            true,
+            "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
+            "use another manager or --stale; if this lasts, check this manager's disk and network",
+        )),
+        Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
+        Some(Exclusion::Removed(addr)) => all.push(warning(
+            true,
+            format!("this manager was removed from the cluster, according to the manager at {addr}"),
+            "confirm that with coffer node ls on a working manager; then here: coffer swarm leave --force, and join again",
+        )),
+        None => all.push(warning(
+            true,
+            format!(
+                "{NO_LEADER}{}: changes fail, and so do reads without --stale",
+                missing(&facts.missing)
+            ),
+            format!(
+                "{}start managers until more than half of them run; if they have other addresses now, with --advertise-addr and --manager-addr; if they are lost for good: coffer swarm init --force-new-cluster",
+                unlock_hint(facts, "each manager that restarted")
+            ),
+        )),
+    }
+}
+
+/// Who should run for there to be a leader.
+fn missing(hostnames: &[String]) -> String {
+    match hostnames {
+        [] => String::new(),
+        [one] => format!(", and {one} does not answer"),
+        several => format!(", and {} do not answer", several.join(", ")),
+    }
+}
+
+pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
+    let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
+    for manager in &facts.managers {
+        let name = &manager.hostname;
+        if manager.silent_ms.is_some_and(|silent| silent >= MANAGER_SILENT_MS) {
+            all.push(warning(
+                true,
+                format!("manager {name} does not answer"),
+                format!(
+                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote, then coffer node rm",
+                    unlock_hint(facts, name)
+                ),
+            ));
+        } else if manager
+            .matched
+            .is_some_and(|at| facts.last_index.saturating_sub(at) > CAUGHT_UP_ENTRIES)
+        {
+            let behind = facts.last_index.saturating_sub(manager.matched.unwrap_or(0));
+            all.push(warning(
+                false,
+                format!("manager {name} is {behind} entries behind"),
+                format!("wait; if it stays so, look at disk and network of {name}"),
+            ));
+        }
+    }
+    if voters == 2 {
+        all.push(warning(
+            false,
+            "two managers are no safer than one: if either is lost, nothing can be changed",
+            "add a third: coffer swarm join-token manager",
+        ));
+    }
+    if facts.is_rotating {
+        all.push(warning(
+            false,
+            "values are being re-encrypted under a new data key",
+            "you need do nothing",
+        ));
+    }
+}
+
+pub(super) fn membership(roster: &Roster, all: &mut Vec<Warning>) {
+    for record in &roster.records {
+        let (name, id) = (&record.name, record.id);
+        if let Some(obstacle) = roster.role_obstacle(record) {
+            let (change, undo) = match record.seat.demotion {
+                Some(_) => ("demotion", "promote"),
+                None => ("promotion", "demote"),
+            };
+            all.push(warning(
+                false,
+                format!("the {change} of {name} has not finished: {obstacle}"),
+                format!("it continues by itself; to cancel it: coffer node {undo} {id}"),
+            ));
+        }
+        if let Some(obstacle @ Obstacle::Voters(_)) = roster.key_obstacle(record) {
+            all.push(warning(
+                false,
+                format!("manager {name} still uses its old peer key: {obstacle}"),
+                "until then, an old copy of its disk is accepted as that manager",
+            ));
+        }
+        if roster.has_missed_removal(record) {
+            all.push(warning(
+                false,
+                format!("manager {name} has not seen the removal of another manager yet"),
+                format!("start {name} while the other managers are running, or demote it"),
+            ));
+        }
+    }
+}
+
+/// Returns the first thing to try when managers are silent. A locked one looks dead to the others.
+fn unlock_hint(facts: &Facts, managers: &str) -> String {
+    if facts.has_autolock {
+        format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")
+    } else {
+        String::new()
+    }
+}
+
+pub(super) fn unlock_key(facts: &Facts, all: &mut Vec<Warning>) {
+    if facts.is_unlock_key_pending {
+        all.push(warning(
+            false,
+            "a new unlock key is pending: the command that created it did not finish",
+            "run coffer swarm unlock-key, which shows the key and activates it, and store the key",
+        ));
+    }
+}
