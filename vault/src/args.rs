@@ -81,7 +81,7 @@ pub struct Args {
     #[arg(long, env = "COFFERD_ADVERTISE_ADDR", value_name = "IP:PORT")]
     pub advertise_addr: Option<SocketAddr>,
 
-    /// Where another manager of this node's cluster is by now, if most of them have moved; may be given again
+    /// A manager's new address, if the managers that this node knows have moved; may be repeated
     #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "IP:PORT", value_delimiter = ',')]
     pub manager_addr: Vec<SocketAddr>,
 

@@ -65,7 +65,7 @@ pub(super) fn troubles(status: &StatusResponse) -> Vec<Warning> {
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         return urgent(
             "no manager is in reach; it goes on trying",
-            "look at the network, and at the log of cofferd",
+            "check the network and the log of cofferd. If the managers have moved, start it with --manager-addr; if they reject this node, leave and join again",
         );
     }
     status.warnings.clone()

@@ -6,6 +6,7 @@ mod session;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,6 +96,8 @@ pub struct Worker {
     known: Mutex<Known>,
     /// The managers by their keys. Nobody, while those who lead run an older version.
     remembered: Mutex<Remembered>,
+    /// The addresses of `--manager-addr`. Whoever answers there must still prove a known key.
+    hints: Vec<SocketAddr>,
     /// The managers as the last session told them. One manager's word: a reason to ask all of them.
     told: watch::Sender<Vec<Peer>>,
     seen: watch::Sender<Seen>,
@@ -160,6 +163,7 @@ impl Worker {
             tls: Tls::new(&credentials)?,
             known: Mutex::new(known),
             remembered: Mutex::new(remembered),
+            hints: Vec::new(),
             told: watch::Sender::new(Vec::new()),
             seen: watch::Sender::new(Seen::default()),
             assigned: Assigned::default(),
@@ -167,6 +171,11 @@ impl Worker {
             renewed: watch::Sender::new(0),
             renewing: tokio::sync::Mutex::new(None),
         })
+    }
+
+    /// Also looks for its managers at these addresses.
+    pub(crate) fn with_hints(self, hints: Vec<SocketAddr>) -> Self {
+        Self { hints, ..self }
     }
 
     /// Opens the files of the cluster that this node is a worker of; `None` if it is none.
@@ -271,7 +280,8 @@ impl Worker {
             .known()
             .into_iter()
             .map(|one| one.addr)
-            .chain(known.into_iter().map(|one| one.addr));
+            .chain(known.into_iter().map(|one| one.addr))
+            .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let asker = Asker { tls: &self.tls, cluster: self.membership.cluster };
         let said = match before.known().as_slice() {

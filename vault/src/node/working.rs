@@ -34,7 +34,7 @@ impl Daemon {
 
     /// From here on this node is a worker.
     pub(super) async fn take_up_worker(&self, worker: Worker) -> Arc<Worker> {
-        let worker = Arc::new(worker);
+        let worker = Arc::new(worker.with_hints(self.config.managers.clone()));
         let (words, heard) = watch::channel(Word::GoOn);
         *self.worker.write() = Some(Arc::clone(&worker));
         let working = work(Weak::clone(&self.own), Arc::clone(&worker), heard);

@@ -5,7 +5,9 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
-use tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
+use tests::cluster::{
+    add_worker, form, id, join, leader, listed, nodes, status, text, token, voters,
+};
 use tests::hosts::Hosts;
 use tests::node::own_address;
 use tests::peers::AdmitRequest;
@@ -136,6 +138,25 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
     }
     wait_until("they go on", || names(&nodes[1]) == "before\n");
     nodes[2].secret("after", b"value");
+}
+
+#[test]
+fn a_worker_finds_a_moved_manager_at_the_address_that_it_is_given() {
+    let Some([manager, worker]) = nodes::<2>() else { return };
+    let daemons = [manager.start_cluster(), worker.start()];
+    add_worker(&worker, &manager);
+    daemons.into_iter().for_each(Daemon::kill);
+    let there = own_address();
+    let _manager = Daemon::start(&manager, manager.cofferd_moved_to(&there));
+    wait_known(&[&manager], &id(&manager), &there);
+    let is_connected = || worker.coffer(&["status"]).code == Some(0);
+    let mut command = worker.cofferd();
+    command.args(["--manager-addr", &there]);
+    let daemon = Daemon::start(&worker, command);
+    wait_until("it has a session", is_connected);
+    daemon.end();
+    let _daemon = worker.start();
+    wait_until("it remembers the address", is_connected);
 }
 
 #[test]
