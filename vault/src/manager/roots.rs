@@ -133,13 +133,7 @@ impl Manager {
         context: RequestContext,
         wanted: &RootWanted,
     ) -> Result<u64, RootError> {
-        let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
-        if let Some(asked_secs) = wanted.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
-            return Err(RootError::Lifetime { asked_secs });
-        }
-        if let Some(brought) = wanted.brought.as_ref().filter(|_| !wanted.external.is_empty()) {
-            self.try_external(&brought.certificate, &wanted.external).await?;
-        }
+        self.check_settings(wanted).await?;
         let mut tries_left = SEAL_TRIES;
         loop {
             let begin = self.plan_root(&self.read().await?, wanted).await?;
@@ -155,6 +149,23 @@ impl Manager {
                 Ok(_) => return Ok(id),
             }
         }
+    }
+
+    /// Fails if `rotate_root` would refuse this request now. Changes nothing.
+    pub(crate) async fn check_rotation(&self, wanted: &RootWanted) -> Result<(), RootError> {
+        self.check_settings(wanted).await?;
+        self.plan_root(&self.read().await?, wanted).await.map(drop)
+    }
+
+    async fn check_settings(&self, wanted: &RootWanted) -> Result<(), RootError> {
+        let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
+        if let Some(asked_secs) = wanted.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
+            return Err(RootError::Lifetime { asked_secs });
+        }
+        if let Some(brought) = wanted.brought.as_ref().filter(|_| !wanted.external.is_empty()) {
+            self.try_external(&brought.certificate, &wanted.external).await?;
+        }
+        Ok(())
     }
 
     async fn plan_root(&self, view: &View, wanted: &RootWanted) -> Result<Begin, RootError> {

@@ -52,3 +52,16 @@ fn a_compromised_root_rotation_demotes_managers_that_are_down() {
     wait_until("two managers vote", || voters(by) == 2);
     assert_eq!(by.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down]).word(), "worker");
 }
+
+#[test]
+fn a_refused_compromised_rotation_demotes_no_manager() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let by = &nodes[0];
+    daemons.remove(2).kill();
+    wait_for_write(by);
+    by.coffer(&["swarm", "ca", "--rotate", "--detach"]).succeeded();
+    let refused = by.coffer(&["swarm", "ca", "--rotate", "--compromised", "--detach"]);
+    assert_eq!(refused.code, Some(1), "a rotation is under way: {refused:?}");
+    assert_eq!(voters(by), 3);
+}

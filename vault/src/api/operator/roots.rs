@@ -51,6 +51,7 @@ impl Roots for Daemon {
         let manager = self.manager()?;
         let mut demoted = Vec::new();
         if wanted.is_compromised {
+            manager.check_rotation(&wanted).await.map_err(|error| of_root(&error))?;
             demoted = self.demote_silent_voters(&context).await?;
         }
         let begun = manager.rotate_root(context, &wanted).await;
