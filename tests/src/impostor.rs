@@ -10,7 +10,8 @@ use std::time::Duration;
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::http;
@@ -89,11 +90,15 @@ impl Answers {
     }
 }
 
-async fn serve(listener: TcpListener, acceptor: TlsAcceptor, answers: Answers) {
+async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: Answers) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (acceptor, answers) = (acceptor.clone(), answers.clone());
+        let (tls, answers) = (Arc::clone(&tls), answers.clone());
         tokio::spawn(async move {
-            let Ok(mut stream) = acceptor.accept(stream).await else { return };
+            let Ok(start) = LazyConfigAcceptor::new(Acceptor::default(), stream).await else {
+                return;
+            };
+            let Some(config) = tls.server_for(&start.client_hello()) else { return };
+            let Ok(mut stream) = start.into_stream(config).await else { return };
             let (inner, mut outer) = tokio::io::duplex(64 << 10);
             let all = tower::layer::layer_fn(move |_| {
                 let answers = answers.clone();
@@ -167,23 +172,22 @@ impl Impostor {
         addr: &str,
         answers: &[(&str, Vec<u8>)],
     ) -> FalseManager {
-        Self::serve_with(&Tls::new(credentials).expect("it can be used"), addr, answers)
+        Self::serve_with(Arc::new(Tls::new(credentials).expect("it can be used")), addr, answers)
     }
 
     /// The same with its peer key, too.
     pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
-        Self::serve_with(&self.tls, addr, answers)
+        Self::serve_with(Arc::clone(&self.tls), addr, answers)
     }
 
-    fn serve_with(tls: &Tls, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
+    fn serve_with(tls: Arc<Tls>, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        let acceptor = TlsAcceptor::from(tls.server());
         let listener = runtime.block_on(TcpListener::bind(addr)).expect("nobody else is there");
         let heard = Arc::default();
         let by_path = answers.iter().map(|(path, answer)| ((*path).to_owned(), answer.clone()));
         let answers = Answers { by_path: Arc::new(by_path.collect()), heard: Arc::clone(&heard) };
-        runtime.spawn(serve(listener, acceptor, answers));
+        runtime.spawn(serve(listener, tls, answers));
         FalseManager { heard, _runtime: runtime }
     }
 

@@ -46,7 +46,8 @@ fn removed_unseen(
 
 fn accusing(nodes: &[Node]) -> ProbeResponse {
     let removed = nodes.iter().map(|node| membership(node).raft_id).collect();
-    ProbeResponse { removed, ..ProbeResponse::default() }
+    let recovery_epoch = membership(&nodes[0]).recovery_epoch;
+    ProbeResponse { removed, recovery_epoch, ..ProbeResponse::default() }
 }
 
 /// Returns the status code of a call that any accepted member may make.
@@ -86,6 +87,7 @@ fn a_liar_does_not_shorten_the_wait_for_informed_managers() {
     wait_until("it accepts Raft calls", || {
         read_index(&liars[0].0, &nodes[2]) == Code::FailedPrecondition
     });
+    assert!(!liars[0].1.heard().is_empty(), "the liar was asked");
     assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
 }
 

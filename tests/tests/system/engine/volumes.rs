@@ -157,8 +157,8 @@ fn a_container_keeps_its_volume_while_the_node_is_promoted_and_demoted() {
     manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     let shell = |lines: &str| typed(&node, "false", &engine.socket(), lines);
-    wait_until("Docker lists the volume", || shell("docker volume ls -q").stdout == "shop\n");
-    shell("docker run -d --name web --network none -v shop:/run/secrets box:1 sleep 1000")
+    let volume = "--volume-driver coffer -v shop:/run/secrets";
+    shell(&format!("docker run -d --name web --network none {volume} box:1 sleep 1000"))
         .succeeded();
     for change in ["promote", "demote"] {
         manager.coffer(&["node", change, &id]).said();
