@@ -12,7 +12,8 @@ use crate::clocks::{Difference, against_most};
 use crate::id::NodeId;
 use crate::limits::{
     BACKUPS_WANTED_AFTER_SECS, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS,
-    ENGINES_NAMED_MAX, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
+    ENGINES_NAMED_MAX, MANAGER_SILENT_MS, RESPONSIVE_MS, ROOT_WARN_SECS,
+    STORED_CERTIFICATE_WARN_SECS,
 };
 use crate::peer_set::Exclusion;
 use crate::roster::Roster;
@@ -37,6 +38,8 @@ pub struct ManagerFacts {
     pub matched: Option<u64>,
     /// On the leader: since when it has not answered.
     pub silent_ms: Option<u64>,
+    /// The manager that is asked has just called it, and got no answer.
+    pub has_missed_call: bool,
     pub certificate_end_secs: u64,
     /// How long its certificate lives, or those that are issued now, if that is less.
     pub certificate_lifetime_secs: u64,
@@ -46,6 +49,14 @@ pub struct ManagerFacts {
 }
 
 impl ManagerFacts {
+    /// Whether it counts as down. Silence is counted from the last election, so a voter that has
+    /// missed a call and that the leader does not hear either counts at once.
+    fn is_down(&self) -> bool {
+        let is_silent_for = |ms| self.silent_ms.is_some_and(|silent| silent >= ms);
+        let is_unheard = is_silent_for(if self.matched.is_some() { RESPONSIVE_MS } else { 0 });
+        is_silent_for(MANAGER_SILENT_MS) || self.is_voter && self.has_missed_call && is_unheard
+    }
+
     /// From when on its certificate is late: it should have been renewed.
     pub fn certificate_late_secs(&self) -> u64 {
         let share = self.certificate_lifetime_secs.saturating_mul(15).div_euclid(100);

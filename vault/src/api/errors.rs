@@ -146,6 +146,7 @@ pub(super) fn of_leave(error: &LeaveError) -> Status {
         | LeaveError::LastManager
         | LeaveError::Manager { .. }
         | LeaveError::StillNeeded(_)
+        | LeaveError::QuorumLoss
         | LeaveError::Locked => Code::FailedPrecondition,
         LeaveError::RootOnly => Code::PermissionDenied,
         LeaveError::Io(_) => Code::Internal,

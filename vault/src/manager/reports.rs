@@ -33,7 +33,8 @@ pub(crate) type Answers = BTreeMap<String, Heard>;
 /// Asks, and remembers for a moment.
 #[derive(Default)]
 pub(crate) struct Reports {
-    newest: tokio::sync::Mutex<Option<(Instant, Arc<Answers>)>>,
+    /// The latest answers, with their time and the Raft term in which they were requested.
+    newest: tokio::sync::Mutex<Option<(Instant, u64, Arc<Answers>)>>,
     /// Whether it was waited for a leader in vain.
     is_leaderless: AtomicBool,
 }
@@ -43,13 +44,15 @@ impl Reports {
     pub(crate) async fn ask(&self, manager: &Manager) -> Arc<Answers> {
         // Whoever comes while they are asked waits for the same answers.
         let mut newest = self.newest.lock().await;
-        if let Some((at, answers)) = &*newest
+        let term = manager.consensus().standing().term;
+        if let Some((at, asked_in, answers)) = &*newest
             && at.elapsed() < REPORT_KNOWN_FOR
+            && *asked_in == term
         {
             return Arc::clone(answers);
         }
         let answers = Arc::new(ask_all(manager).await);
-        *newest = Some((Instant::now(), Arc::clone(&answers)));
+        *newest = Some((Instant::now(), term, Arc::clone(&answers)));
         answers
     }
 

@@ -75,10 +75,9 @@ impl ClusterHealth {
         let mut standing = with_leaders_report(standing, answers);
         standing.leader = standing.leader.filter(|_| has_leader);
         let last_index = standing.last_index;
-        let managers = managers(manager, &view, &standing);
+        let managers = managers(manager, &view, &standing, answers);
         let state = &view.state;
-        let is_missing = |one: &&Seen| answers.get(&one.node_id) == Some(&Heard::Silence);
-        let missing = managers.iter().filter(|_| !has_leader).filter(is_missing);
+        let missing = managers.iter().filter(|one| !has_leader && one.facts.has_missed_call);
         let facts = Facts {
             now_secs: clock::now().secs(),
             hostname: hostname(&view, manager.node_id()),
@@ -135,7 +134,7 @@ impl ClusterHealth {
 }
 
 /// Tries a linearizable read, which needs a leader that a majority confirms right now.
-pub(super) async fn can_read(manager: &Manager) -> bool {
+pub(crate) async fn can_read(manager: &Manager) -> bool {
     matches!(timeout(HEALTH_READ_TIMEOUT, manager.consensus().catch_up()).await, Ok(Ok(_)))
 }
 
@@ -183,7 +182,7 @@ fn hostname(view: &View, node: NodeId) -> String {
     view.state.node(node).map_or_else(String::new, |node| node.hostname.clone())
 }
 
-fn managers(manager: &Manager, view: &View, standing: &Standing) -> Vec<Seen> {
+fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answers) -> Vec<Seen> {
     let own = manager.node_id().to_string();
     let record = |node_id: &str| NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
     let seen = standing.members.iter().map(|member| {
@@ -200,6 +199,7 @@ fn managers(manager: &Manager, view: &View, standing: &Standing) -> Vec<Seen> {
                 is_voter: member.is_voter && !member.is_coming,
                 matched: member.matched,
                 silent_ms: member.silent_millis,
+                has_missed_call: answers.get(&member.node_id) == Some(&Heard::Silence),
                 certificate_end_secs: record.map_or(0, |node| node.certificate_end_secs),
                 certificate_lifetime_secs: view
                     .state

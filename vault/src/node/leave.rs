@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use vault_core::command::{Action, NodeUpdate};
+use vault_core::command::{Action, NodeUpdate, Refusal};
 use vault_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
 use vault_core::node::{NodeStatus, Role};
 use vault_core::peer_set::ProbeReply;
@@ -15,6 +15,7 @@ use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};
 use crate::agent::worker::Word;
 use crate::manager::{self, CLUSTER, DRAFT, Manager};
+use crate::metrics::cluster_health::can_read;
 use crate::storage::home;
 
 /// How long a manager looks for a leader before it leaves without the others' knowledge.
@@ -44,6 +45,10 @@ pub enum LeaveError {
         "this manager has not left, because the others still need its vote: {0}. Its demotion continues in the background; leave again once it is a worker"
     )]
     StillNeeded(Obstacle),
+    #[error(
+        "this manager has not left, because the others would lose their majority. Start or demote the managers that are down (see coffer status), then leave again"
+    )]
+    QuorumLoss,
     #[error("only root may take a manager out of its cluster. Repeat this as root")]
     RootOnly,
     #[error("cannot delete the cluster's files")]
@@ -136,7 +141,9 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
             timeout(LINGER, until_silent(manager, peers)).await.ok();
             return Ok(true);
         }
-        requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => requested.is_ok(),
+        requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => {
+            requested.ok().transpose()?.is_some()
+        }
         () = excluded(manager) => return Ok(true),
     };
     if !is_requested && manager.consensus().standing().leader.is_none() {
@@ -163,8 +170,15 @@ async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
     }
 }
 
-async fn request_demotion(manager: &Manager) {
+/// Keeps trying while there is no leader.
+async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     let (id, role) = (manager.node_id(), Some(Role::Worker));
+    while matches!(manager.require_quorum_without(id).await, Err(Refusal::QuorumLoss)) {
+        // Without a majority there is nothing left to protect, and the caller stops waiting.
+        if can_read(manager).await {
+            return Err(LeaveError::QuorumLoss);
+        }
+    }
     let update = NodeUpdate { id, expected: None, role, availability: None, labels: None };
     while let Err(error) = manager.act(Action::UpdateNode(update.clone())).await {
         tracing::debug!(%error, "cannot request this manager's demotion yet");
@@ -173,6 +187,7 @@ async fn request_demotion(manager: &Manager) {
     // If the demotion overtakes this, the node counts as down once it has missed its heartbeats.
     let down = manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)]));
     timeout(REPORT_PATIENCE, down).await.ok();
+    Ok(())
 }
 
 /// Returns once a peer reports that the cluster continues without this manager. The membership

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use tests::cluster::{
-    form, id, join, leader, listed, nodes, token, voters, wait_for_newer_key, wait_listed,
+    form, id, join, leader, listed, nodes, token, voters, wait_for_newer_key, wait_for_write,
+    wait_listed,
 };
 use tests::{Daemon, Node, wait_until};
 
@@ -185,4 +186,29 @@ fn both_of_two_managers_can_leave_at_once() {
             });
         }
     });
+}
+
+#[test]
+fn a_forced_leave_that_would_cost_the_majority_changes_nothing() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    daemons.remove(2).kill();
+    wait_for_write(&nodes[1]);
+    let refused = nodes[1].coffer(&["swarm", "leave", "--force"]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("majority"), "{refused:?}");
+    let format = "{{.Spec.Role}} {{.Status.State}}";
+    let shown = nodes[0].coffer(&["node", "inspect", "-f", format, &id(&nodes[1])]);
+    assert_eq!(shown.said(), "manager ready\n");
+}
+
+#[test]
+fn status_names_a_dead_leader_as_soon_as_there_is_a_new_one() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    let lead = leader(&nodes.each_ref());
+    let survivor = &nodes[(lead + 1) % 3];
+    daemons.remove(lead).kill();
+    wait_for_write(survivor);
+    let status = survivor.coffer(&["status"]);
+    assert!(status.code == Some(2) && status.stdout.contains("does not answer"), "{status:?}");
 }

@@ -1,7 +1,7 @@
 //! Warnings about the leader, the managers and their roles.
 
 use super::{Facts, NO_LEADER, Warning, warning};
-use crate::limits::{CAUGHT_UP_ENTRIES, MANAGER_SILENT_MS};
+use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::peer_set::Exclusion;
 use crate::roster::{Obstacle, Roster};
 
@@ -62,7 +62,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     for manager in &facts.managers {
         let name = &manager.hostname;
-        if manager.silent_ms.is_some_and(|silent| silent >= MANAGER_SILENT_MS) {
+        if manager.is_down() {
             all.push(warning(
                 true,
                 format!("manager {name} does not answer"),

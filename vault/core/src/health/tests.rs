@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::backups::{Failed, Schedule};
-use crate::limits::{CAUGHT_UP_ENTRIES, MANAGER_SILENT_MS};
+use crate::limits::CAUGHT_UP_ENTRIES;
 
 fn healthy() -> Facts {
     let manager = |name: &str| ManagerFacts {
@@ -10,6 +10,7 @@ fn healthy() -> Facts {
         is_voter: true,
         matched: Some(100),
         silent_ms: Some(0),
+        has_missed_call: false,
         certificate_end_secs: 100 * 86_400,
         certificate_lifetime_secs: 100 * 86_400,
         clock: Some(Difference::default()),
@@ -323,5 +324,22 @@ fn with_autolock_unlocking_is_suggested_first() {
         let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).cure;
         let first = format!("{who} may be locked: run coffer swarm unlock there");
         assert_eq!(hint, format!("{first}. Otherwise {usual}"));
+    }
+}
+
+#[test]
+fn a_voter_that_neither_the_leader_nor_this_manager_hears_is_down_at_once() {
+    for (has_missed_call, matched, silent_ms, is_down) in [
+        (true, None, 20, true),
+        (true, Some(100), RESPONSIVE_MS, true),
+        (true, Some(100), 20, false),
+        (false, None, 20, false),
+    ] {
+        let mut facts = healthy();
+        let other = &mut facts.managers[1];
+        (other.has_missed_call, other.matched) = (has_missed_call, matched);
+        other.silent_ms = Some(silent_ms);
+        let is_named = warnings(&facts).iter().any(|one| one.text == "manager b does not answer");
+        assert_eq!(is_named, is_down, "{has_missed_call} {matched:?} {silent_ms}");
     }
 }
