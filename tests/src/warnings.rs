@@ -55,6 +55,11 @@ pub const WARNINGS: &[Warning] = &[
         &["CofferLeftBehind"],
         "a_manager_that_one_peer_reports_as_removed_says_so_and_keeps_its_files",
     ),
+    urgent(
+        "the managers at {one} and {other} each report that the other was removed",
+        &["CofferNoLeader"],
+        "two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing",
+    ),
     other("the {change} of {name} has not finished", &[], WAITING),
     other("manager {name} still uses its old peer key", &[], WAITING),
     other("manager {name} has not seen the removal of another manager", &[], WAITING),

@@ -8,7 +8,7 @@ use crate::tree::{assert_none, read, rust_files};
 
 #[test]
 fn every_warning_has_a_row_with_a_test() {
-    let source = read("vault/core/src/health.rs");
+    let source = read("vault/core/src/health.rs") + &read("vault/core/src/health/raft.rs");
     let gone = WARNINGS.iter().filter(|row| !source.contains(row.text));
     assert_none(
         "rows without a warning in health.rs",

@@ -49,12 +49,16 @@ pub struct ManagerFacts {
 }
 
 impl ManagerFacts {
-    /// Whether it counts as down. Silence is counted from the last election, so a voter that has
-    /// missed a call and that the leader does not hear either counts at once.
+    /// Whether it counts as down. Silence is counted from the last election, so it says little about
+    /// a member that this leader has never heard from.
     fn is_down(&self) -> bool {
         let is_silent_for = |ms| self.silent_ms.is_some_and(|silent| silent >= ms);
-        let is_unheard = is_silent_for(if self.matched.is_some() { RESPONSIVE_MS } else { 0 });
-        is_silent_for(MANAGER_SILENT_MS) || self.is_voter && self.has_missed_call && is_unheard
+        match (self.matched, self.is_voter, self.has_missed_call) {
+            (None, false, false) => false,
+            (None, true, true) => is_silent_for(0),
+            (Some(_), true, true) => is_silent_for(RESPONSIVE_MS),
+            _ => is_silent_for(MANAGER_SILENT_MS),
+        }
     }
 
     /// From when on its certificate is late: it should have been renewed.

@@ -68,7 +68,7 @@ pub enum MembershipStep {
 /// The reason why a change of role or peer key has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
-    #[error("the node has not started as a manager yet; check that cofferd is running there")]
+    #[error("the node has not started as a manager yet; run coffer status there")]
     NotAdmitted,
     #[error(
         "the leader cannot reach the node at {0}; check cofferd and its --advertise-addr there"

@@ -63,11 +63,13 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     for manager in &facts.managers {
         let name = &manager.hostname;
         if manager.is_down() {
+            // A machine that was wiped and joined again has the same name.
+            let id = manager.node.map_or_else(|| name.clone(), |id| id.to_string());
             all.push(warning(
                 true,
                 format!("manager {name} does not answer"),
                 format!(
-                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote, then coffer node rm",
+                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote {id}, then coffer node rm {id}",
                     unlock_hint(facts, name)
                 ),
             ));

@@ -343,3 +343,14 @@ fn a_voter_that_neither_the_leader_nor_this_manager_hears_is_down_at_once() {
         assert_eq!(is_named, is_down, "{has_missed_call} {matched:?} {silent_ms}");
     }
 }
+
+#[test]
+fn a_new_manager_that_answers_is_not_down_before_its_first_entry() {
+    let mut facts = healthy();
+    let new = ManagerFacts { is_voter: false, matched: None, ..facts.managers[0].clone() };
+    let id = NodeId::from_entropy([4; 17]);
+    facts.managers.push(ManagerFacts { silent_ms: Some(60_000), node: Some(id), ..new });
+    assert_eq!(warnings(&facts), []);
+    facts.managers[3].has_missed_call = true;
+    assert!(warnings(&facts)[0].cure.contains(&format!("coffer node demote {id}")));
+}
