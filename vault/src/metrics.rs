@@ -125,7 +125,7 @@ async fn look_closely(
     if permit.is_err() && !serving.has_leader {
         return standing;
     }
-    let is_caught_up = cluster_health::can_read(&manager).await;
+    let is_caught_up = manager.can_read().await;
     // Whoever answered for the read leads, whatever was heard of him before.
     let has_leader = serving.has_leader || is_caught_up;
     Standing::Manager(ServingFacts { is_caught_up, has_leader, ..serving })

@@ -7,7 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 use vault_core::command::Refusal;
 use vault_core::id::NodeId;
-use vault_core::limits::{MANAGER_SILENT_MS, RESPONSIVE_MS};
+use vault_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
 use vault_core::node::KeyPin;
 use vault_core::roster::{Member, Obstacle, Roster, has_majority};
 use vault_core::state::State;
@@ -59,6 +59,11 @@ impl Manager {
         obstacle(&self.consensus.standing())?;
         let answers = self.reports.ask(self).await;
         obstacle(&with_leaders_report(self.consensus.standing(), &answers))
+    }
+
+    /// Tries a linearizable read, which needs a leader that a majority confirms right now.
+    pub(crate) async fn can_read(&self) -> bool {
+        matches!(timeout(HEALTH_READ_TIMEOUT, self.consensus.catch_up()).await, Ok(Ok(_)))
     }
 
     /// Refuses to demote a voter unless a majority of the remaining voters answers right now.

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use pki::identity::Claim;
 use pki::pem::pem_to_der;
-use tokio::time::timeout;
 use vault_core::clocks::Difference;
 use vault_core::health::{Facts, ManagerFacts, Warning};
 use vault_core::id::NodeId;
-use vault_core::limits::HEALTH_READ_TIMEOUT;
 use vault_core::node::{Node, NodeStatus};
 use vault_core::roster::Roster;
 use vault_core::schedule::{ServiceTroubles, troubles};
@@ -46,7 +44,7 @@ impl ClusterHealth {
     pub(crate) async fn ask(manager: &Manager) -> Self {
         manager.reports().leader_or_none(manager).await;
         // Without a leader the time for an election has already passed.
-        let has_read = manager.consensus().standing().leader.is_some() && can_read(manager).await;
+        let has_read = manager.consensus().standing().leader.is_some() && manager.can_read().await;
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
         // Without a leader nobody records what tasks do.
@@ -131,11 +129,6 @@ impl ClusterHealth {
         };
         Self { view, standing, managers, facts }
     }
-}
-
-/// Tries a linearizable read, which needs a leader that a majority confirms right now.
-pub(crate) async fn can_read(manager: &Manager) -> bool {
-    matches!(timeout(HEALTH_READ_TIMEOUT, manager.consensus().catch_up()).await, Ok(Ok(_)))
 }
 
 /// Decides whether there is a leader with a majority. A leader without one still sends heartbeats,

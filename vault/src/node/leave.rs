@@ -15,7 +15,6 @@ use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};
 use crate::agent::worker::Word;
 use crate::manager::{self, CLUSTER, DRAFT, Manager};
-use crate::metrics::cluster_health::can_read;
 use crate::storage::home;
 
 /// How long a manager looks for a leader before it leaves without the others' knowledge.
@@ -175,7 +174,7 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     let (id, role) = (manager.node_id(), Some(Role::Worker));
     while matches!(manager.require_quorum_without(id).await, Err(Refusal::QuorumLoss)) {
         // Without a majority there is nothing left to protect, and the caller stops waiting.
-        if can_read(manager).await {
+        if manager.can_read().await {
             return Err(LeaveError::QuorumLoss);
         }
     }

@@ -2,16 +2,14 @@
 
 use std::time::Instant;
 
-use prost::Message;
-use proto::stored::{self, change_seat::Change};
-use proto::v1::{self, ProbeResponse};
 use tests::cluster::{form, id, leader, nodes, wait_for_write};
 use tests::impostor::{FalseManager, membership, peer_keys};
+use tests::wire::{field, number};
 use tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
 use tonic::Code;
 use vault_core::limits::START_PROBE_MAX;
 
-use super::settled;
+use super::{Empty, settled};
 
 const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
 
@@ -22,10 +20,10 @@ fn remove(by: &Node, node_id: &str) {
 }
 
 /// Managers 0 and 1 keep running and remove those after 2, while 2 is off. The removed ones then
-/// answer probes with `reply`.
+/// answer probes with the fields of `lie`.
 fn removed_unseen(
     nodes: &[Node],
-    reply: impl Fn() -> ProbeResponse,
+    lie: impl Fn() -> Vec<u8>,
 ) -> (Vec<Daemon<'_>>, Vec<(Impostor, FalseManager)>) {
     let mut daemons = form(nodes);
     settled(nodes);
@@ -35,8 +33,8 @@ fn removed_unseen(
         remove(&nodes[0], &impostor.id());
         daemons.remove(2).kill();
         let addr = node.address().unwrap();
-        let reply = ProbeResponse { node_id: impostor.id(), addr: addr.to_owned(), ..reply() };
-        let answers = [("/coffer.v1.Peers/Probe", reply.encode_to_vec())];
+        let reply = [field(1, impostor.id().as_bytes()), field(2, addr.as_bytes()), lie()];
+        let answers = [("/coffer.v1.Peers/Probe", reply.concat())];
         let server = impostor.serve_as_peer(addr, &answers);
         (impostor, server)
     });
@@ -44,15 +42,19 @@ fn removed_unseen(
     (daemons, liars)
 }
 
-fn accusing(nodes: &[Node]) -> ProbeResponse {
-    let removed = nodes.iter().map(|node| membership(node).raft_id).collect();
-    let recovery_epoch = membership(&nodes[0]).recovery_epoch;
-    ProbeResponse { removed, recovery_epoch, ..ProbeResponse::default() }
+fn recovery_epoch(epoch: u32) -> Vec<u8> {
+    number(3, epoch.into())
+}
+
+/// Returns the fields of a probe reply that reports these managers as removed.
+fn accusing(nodes: &[Node]) -> Vec<u8> {
+    let removed = nodes.iter().flat_map(|node| number(5, membership(node).raft_id));
+    removed.chain(recovery_epoch(membership(&nodes[0]).recovery_epoch)).collect()
 }
 
 /// Returns the status code of a call that any accepted member may make.
 fn read_index(impostor: &Impostor, to: &Node) -> Code {
-    let answer = impostor.call(to, "/coffer.v1.Raft/ReadIndex", &v1::ReadIndexRequest {});
+    let answer = impostor.call(to, "/coffer.v1.Raft/ReadIndex", &Empty {});
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
@@ -77,6 +79,7 @@ fn two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing() {
     wait_for_write(victim);
 }
 
+// Cases 13, 47.
 #[test]
 fn a_liar_does_not_shorten_the_wait_for_informed_managers() {
     let Some(nodes) = nodes::<4>() else { return };
@@ -91,11 +94,11 @@ fn a_liar_does_not_shorten_the_wait_for_informed_managers() {
     assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
 }
 
+// Cases 13, 47.
 #[test]
 fn a_removed_manager_raises_no_alarm_about_a_second_cluster() {
     let Some(nodes) = nodes::<4>() else { return };
-    let lie = || ProbeResponse { recovery_epoch: 99, ..ProbeResponse::default() };
-    let (_daemons, liars) = removed_unseen(&nodes, lie);
+    let (_daemons, liars) = removed_unseen(&nodes, || recovery_epoch(99));
     let _daemon = nodes[2].start();
     wait_for_write(&nodes[2]);
     assert!(!liars[0].1.heard().is_empty(), "the liar was asked");
@@ -111,12 +114,11 @@ fn a_data_key_that_a_manager_planted_is_never_used_after_its_removal() {
     let (victim, impostor) = (&nodes[0], Impostor::of(&nodes[1]));
     victim.secret("before", b"value");
     let planted = [7; 32];
-    let append = v1::RaftAppendRequest {
-        vote: Some(v1::RaftVote { term: 0, node: impostor.raft_id(), committed: true }),
-        keys: vec![v1::DataKey { epoch: u32::MAX, key: planted.to_vec() }],
-        ..v1::RaftAppendRequest::default()
-    };
-    impostor.exchange(victim, "/coffer.v1.Raft/Append", vec![append.encode_to_vec()]).unwrap();
+    let vote = field(1, &[number(2, impostor.raft_id()), number(3, 1)].concat());
+    let key = field(5, &[number(1, u32::MAX.into()), field(2, &planted)].concat());
+    impostor.exchange(victim, "/coffer.v1.Raft/Append", vec![[vote, key].concat()]).unwrap();
+    let newest = KeyFiles::of(victim).keyring.newest().epoch;
+    assert_eq!(newest.0, u32::MAX, "the key was planted");
     let others = || {
         let ring = KeyFiles::of(victim).keyring;
         let others = ring.epochs().filter(|epoch| ring.key(*epoch).unwrap().bytes != &planted);
@@ -141,16 +143,13 @@ fn a_follower_cannot_change_another_managers_seat() {
     settled(&nodes);
     let lead = leader(&nodes.each_ref());
     let (impostor, victim) = (Impostor::of(&nodes[(lead + 1) % 3]), &nodes[(lead + 2) % 3]);
-    let old = peer_keys(victim).unwrap().current.pin().0.to_vec();
-    let keys = stored::PeerKeyPair { old, new: vec![7; 32] };
-    let confirm = Change::ConfirmKey(keys.new.clone());
-    for change in [Change::AddKey(keys.clone()), Change::Admit(keys), confirm] {
-        let raft_id = membership(victim).raft_id;
-        let seat = stored::ChangeSeat { id: id(victim), raft_id, change: Some(change) };
-        let action = Some(stored::command::Action::ChangeSeat(seat));
-        let command = Some(stored::Command { action, ..stored::Command::default() });
-        let answer =
-            impostor.call(&nodes[lead], "/coffer.v1.Raft/Propose", &v1::ProposeRequest { command });
+    let (old, new) = (peer_keys(victim).unwrap().current.pin().0, [7; 32]);
+    let keys = [field(1, &old), field(2, &new)].concat();
+    let seat = [field(1, id(victim).as_bytes()), number(2, membership(victim).raft_id)].concat();
+    let (admit, add_key, confirm_key) = (field(3, &keys), field(4, &keys), field(5, &new));
+    for change in [admit, add_key, confirm_key] {
+        let request = field(1, &field(130, &[seat.clone(), change].concat()));
+        let answer = impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request]);
         assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied);
     }
 }

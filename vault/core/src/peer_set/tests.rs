@@ -87,6 +87,7 @@ fn a_removed_manager_is_shunned_whatever_it_reports() {
     assert!(peers.dispute().is_some());
 }
 
+// Cases 13, 47.
 #[test]
 fn two_removed_managers_do_not_outvote_an_informed_one() {
     let mut peers = PeerSet::default();
