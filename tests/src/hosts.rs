@@ -28,7 +28,10 @@ impl Hosts {
             skipped("hosts of its own need root and network namespaces");
             return None;
         }
-        let hosts = wait_for("a network that nobody else has", || Self::claim(count));
+        let hosts = wait_for("a network that nobody else has", || {
+            let [first, second, ..] = random_number().to_le_bytes();
+            Self::claim([first & 1, second], count)
+        });
         let (name, network) = (&hosts.name, &hosts.network);
         ip(&format!("addr add {network}.254/24 dev {name}"));
         ip(&format!("link set {name} up"));
@@ -55,13 +58,12 @@ impl Hosts {
     }
 
     /// One network of the block for tests between networks. The kernel takes a name only once.
-    fn claim(count: usize) -> Option<Self> {
-        let [first, second, ..] = random_number().to_le_bytes();
-        let half = first & 1;
+    pub fn claim([half, second]: [u8; 2], count: usize) -> Option<Self> {
         let name = format!("ce{half}{second:02x}");
         let added = Command::new("ip").args(["link", "add", &name, "type", "bridge"]).output();
         let network = format!("198.{}.{second}", 18 + half);
-        added.ok()?.status.success().then_some(Self { name, network, count })
+        // Not `then_some`: dropping an unused value would delete the other test's network.
+        added.ok()?.status.success().then(|| Self { name, network, count })
     }
 
     /// The name of a network namespace.

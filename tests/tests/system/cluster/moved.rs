@@ -126,7 +126,10 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
             // Alone it finds nobody, and says what to do.
             let first = daemons[0].as_ref().unwrap();
             wait_until("it says so", || first.log().contains("--manager-addr IP:PORT"));
-            assert!(!first.log().contains("swarm leave"), "a voter is never told to leave");
+            assert!(
+                !first.log().contains("swarm leave"),
+                "the log must not advise a voter to leave"
+            );
         }
         if place > 0 {
             command.args(["--manager-addr", &theirs[0]]);

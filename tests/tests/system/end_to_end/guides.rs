@@ -271,3 +271,13 @@ fn commands_that_the_guides_name_are_there() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
+
+#[test]
+fn a_failed_claim_leaves_another_tests_network_alone() {
+    let Some(hosts) = Hosts::for_test(1) else { return };
+    let octets = hosts.outside().parse::<std::net::Ipv4Addr>().unwrap().octets();
+    for attempt in 1..=2 {
+        let claimed = Hosts::claim([octets[1] - 18, octets[2]], 1);
+        assert!(claimed.is_none(), "the network is still taken at attempt {attempt}");
+    }
+}
