@@ -6,22 +6,22 @@
 
 mod audit;
 mod errno;
-mod features;
 mod mount;
 mod name;
 mod namespace;
 mod nodeid;
 mod notice;
 mod opener;
+mod probe;
 pub mod ram;
 mod server;
 mod system;
 mod tree;
 
 pub use audit::{OpenOutcome, OpenRecord, Opens, Recorded};
-pub use features::{Feature, Features, Missing, features};
 pub use name::{FileName, FileNameError, SubtreeId};
 pub use namespace::Inside;
 pub use namespace::PidNamespace;
+pub use probe::{NoFuse, probe};
 pub use system::{Alone, FileSystem, Options, Published, SavedFileSystem, StartError, StopError};
 pub use tree::{File, NoSuchSubtree, PublishError, SUBTREE_FILES_MAX};

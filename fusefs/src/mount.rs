@@ -1,7 +1,7 @@
-//! The calls that make mounts: a FUSE superblock that is attached nowhere, a detached clone of one
-//! of its directories, and the way to end the connection.
+//! Creates FUSE superblocks and detached clones of their directories, and aborts connections.
 //!
-//! Nothing here attaches a mount to a place that a path leads to.
+//! Kernels before 6.15 clone only mounts that are attached in the caller's mount namespace. So
+//! mounts are attached in private namespaces here, and never where a path on the host leads.
 
 use std::fs::File;
 use std::io;
@@ -20,15 +20,18 @@ use rustix::io::Errno;
 use rustix::mount::FsMountFlags;
 use rustix::mount::FsOpenFlags;
 use rustix::mount::MountAttrFlags;
+use rustix::mount::MountFlags;
 use rustix::mount::MountPropagationFlags;
 use rustix::mount::MoveMountFlags;
 use rustix::mount::OpenTreeFlags;
+use rustix::mount::UnmountFlags;
 use rustix::net::AddressFamily;
 use rustix::net::SocketFlags;
 use rustix::net::SocketType;
 use rustix::net::socketpair;
 use rustix::path::Arg;
-use vault_memory::sys::unshare_mounts;
+use rustix::thread::LinkNameSpaceType;
+use vault_memory::sys;
 
 /// The device that a FUSE server speaks through.
 pub(crate) const DEVICE: &str = "/dev/fuse";
@@ -41,6 +44,13 @@ pub(crate) const HARMLESS: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
 /// Opens the device for one connection.
 pub(crate) fn open_device() -> io::Result<OwnedFd> {
     Ok(File::options().read(true).write(true).open(DEVICE)?.into())
+}
+
+/// Opens a second device for the same connection. See [`sys::clone_fuse_device`].
+pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
+    let clone = open_device()?;
+    sys::clone_fuse_device(clone.as_fd(), original.as_fd())?;
+    Ok(clone)
 }
 
 /// Makes the superblock that is served through the device. The kernel's greeting waits in the
@@ -81,8 +91,41 @@ pub(crate) fn detached(context: &OwnedFd) -> io::Result<OwnedFd> {
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
 }
 
-/// A detached mount of one directory of a detached mount, with the same attributes. From inside
-/// it there is no way up.
+/// Creates an empty tmpfs that is attached nowhere.
+pub(crate) fn empty_tmpfs() -> io::Result<OwnedFd> {
+    let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    rustix::mount::fsconfig_create(context.as_fd())?;
+    Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, HARMLESS)?)
+}
+
+/// Attaches a detached mount in a new mount namespace, and returns the namespace. A thread that
+/// [`enter`]s it can clone the mount's directories.
+pub(crate) fn anchor(root: &OwnedFd) -> io::Result<OwnedFd> {
+    in_private_namespace(|| {
+        let namespace = File::open("/proc/thread-self/ns/mnt")?;
+        let base = empty_tmpfs()?;
+        rustix::fs::mkdirat(&base, "m", Mode::RWXU)?;
+        attach(&base, "/")?;
+        rustix::process::fchdir(&base)?;
+        // The copies of the host's mounts would keep its file systems busy after it unmounts them.
+        // A root that is an initramfs cannot be pivoted, and has to stay.
+        if rustix::process::pivot_root(".", ".").is_ok() {
+            rustix::mount::unmount(".", UnmountFlags::DETACH)?;
+        }
+        attach(root, "m")?;
+        Ok(namespace.into())
+    })
+}
+
+/// Moves the calling thread into a mount namespace for good.
+pub(crate) fn enter(namespace: &OwnedFd) -> io::Result<()> {
+    sys::unshare_directories()?;
+    let kind = Some(LinkNameSpaceType::Mount);
+    Ok(rustix::thread::move_into_link_name_space(namespace.as_fd(), kind)?)
+}
+
+/// Clones one directory of a mount of the caller's namespace, with the same attributes. No path
+/// leads out of the clone.
 pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -90,32 +133,67 @@ pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> 
     Ok(rustix::mount::open_tree(root.as_fd(), segment, flags)?)
 }
 
-/// A detached mount of all of another one that is attached nowhere. Kernels before 6.15 clone only what is attached, so it
-/// is for a moment, in a mount namespace that ends with a thread. What was opened through the first one stays usable.
+/// Clones a whole mount. Before Linux 6.15 this works only once for a detached mount, which has to
+/// be attached for a moment and cannot be attached again. Its descriptors stay usable.
 pub(crate) fn second(root: &OwnedFd) -> io::Result<OwnedFd> {
     match whole(root) {
-        Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
-            thread::scope(|scope| {
-                let cloned = scope.spawn(|| attached_and_cloned(root));
-                cloned.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
-            })
-        }
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => attach_and_clone(root),
         cloned => cloned,
     }
 }
 
-/// To be called in a thread that ends with it.
-pub(crate) fn attached_and_cloned(root: &OwnedFd) -> io::Result<OwnedFd> {
-    unshare_mounts()?;
-    let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    rustix::mount::mount_change("/", private)?;
-    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    rustix::mount::move_mount(root, "", CWD, "/", flags)?;
-    whole(root)
+pub(crate) fn attach_and_clone(root: &OwnedFd) -> io::Result<OwnedFd> {
+    in_private_namespace(|| {
+        attach(root, "/")?;
+        whole(root)
+    })
 }
 
-/// A detached mount of all of another one, with the same attributes. Nothing is looked up for it.
-pub(crate) fn whole(root: &OwnedFd) -> io::Result<OwnedFd> {
+/// Turns a detached mount into a read-only one. Other mounts of its file system stay writable.
+pub(crate) fn read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
+    match sys::close_to_writers(tree.as_fd()) {
+        // `mount_setattr` came with Linux 5.12.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOSYS) => {
+            remount_and_clone(&tree)
+        }
+        closed => closed.map(|()| tree),
+    }
+}
+
+pub(crate) fn remount_and_clone(tree: &OwnedFd) -> io::Result<OwnedFd> {
+    in_private_namespace(|| {
+        attach(tree, "/")?;
+        rustix::process::fchdir(tree)?;
+        let inert = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        rustix::mount::mount_remount(".", MountFlags::BIND | MountFlags::RDONLY | inert, c"")?;
+        whole(tree)
+    })
+}
+
+/// Runs `work` on a new thread, in a copy of the mount namespace from which nothing propagates.
+fn in_private_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    on_new_thread(|| {
+        sys::unshare_mounts()?;
+        let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+        rustix::mount::mount_change("/", private)?;
+        work()
+    })
+}
+
+/// Runs `work`, which may change its thread's namespaces, on a thread that ends with it.
+pub(crate) fn on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, work)?;
+        thread.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+    })
+}
+
+fn attach(mount: &OwnedFd, path: &str) -> Result<(), Errno> {
+    rustix::mount::move_mount(mount, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
+}
+
+/// Clones a whole mount, with the same attributes and without a lookup.
+fn whole(root: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_EMPTY_PATH;
@@ -125,12 +203,12 @@ pub(crate) fn whole(root: &OwnedFd) -> io::Result<OwnedFd> {
 /// The code of the notice that has every request asked again that a server took and did not answer.
 pub(crate) const NOTIFY_RESEND: i32 = 7;
 
-/// Tells the kernel something that is no answer, and has nothing but a code.
-pub(crate) fn notify(device: &OwnedFd, code: i32) -> io::Result<()> {
-    let mut message = Vec::with_capacity(16);
-    message.extend_from_slice(&16_u32.to_ne_bytes());
-    message.extend_from_slice(&code.to_ne_bytes());
-    message.extend_from_slice(&0_u64.to_ne_bytes());
+/// Sends the kernel a notification.
+pub(crate) fn notify(device: &OwnedFd, code: i32, body: &[u8]) -> io::Result<()> {
+    const NOTICE_HEADER_BYTES: usize = 16;
+    let length = u32::try_from(NOTICE_HEADER_BYTES + body.len()).map_err(io::Error::other)?;
+    let no_request = 0_u64.to_ne_bytes();
+    let message = [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &no_request, body].concat();
     rustix::io::write(device, &message)?;
     Ok(())
 }
@@ -141,13 +219,12 @@ const HEADER_BYTES: usize = 40;
 const INIT_BYTES: usize = 64;
 /// Says that the offer has a second half.
 const OFFER_IS_LONG: u64 = 1 << 30;
-/// The protocol's version, as the kernels speak it that a mount can be taken over on.
+/// The protocol version of the stand-in greeting. The requests that we serve are the same since 5.10.
 const VERSION: [u32; 2] = [7, 40];
 
 /// A device in which a greeting waits that offers what the kernel offered once, and its other end, where the answer goes.
 pub(crate) fn greeted(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
-    let kind = SocketType::SEQPACKET;
-    let (device, kernel) = socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)?;
+    let (device, kernel) = socket_pair()?;
     let offered = offered | OFFER_IS_LONG;
     let low = u32::try_from(offered & u64::from(u32::MAX)).unwrap_or_default();
     let high = u32::try_from(offered >> 32).unwrap_or_default();
@@ -166,6 +243,11 @@ pub(crate) fn greeted(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((device, kernel))
 }
 
+/// Creates two connected sockets that keep message boundaries.
+pub(crate) fn socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
+    socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
+}
+
 /// The way to end one connection at once, so that every request on it fails on every mount.
 pub(crate) struct Valve(OwnedFd);
 
@@ -181,8 +263,10 @@ impl Valve {
     /// be had while the mount is held, and not looked for later.
     pub(crate) fn of(root: &OwnedFd) -> io::Result<Self> {
         // Asked for nothing else, the kernel tells the device even of a superblock that this process may not enter.
-        let nothing = StatxFlags::empty();
-        let connection = rustix::fs::statx(root, "", AtFlags::EMPTY_PATH, nothing)?.stx_dev_minor;
+        // Older kernels would still ask the server, unless they are told not to.
+        let (flags, nothing) =
+            (AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
+        let connection = rustix::fs::statx(root, "", flags, nothing)?.stx_dev_minor;
         let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
         rustix::mount::fsconfig_create(context.as_fd())?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;

@@ -12,6 +12,10 @@ use fuser::Notifier;
 use fuser::PollHandle;
 use parking_lot::Condvar;
 use parking_lot::Mutex;
+use rustix::io::retry_on_intr;
+use rustix::net::RecvFlags;
+use rustix::net::SendFlags;
+use vault_memory::sys::start_apart;
 
 use crate::mount;
 use crate::nodeid::Ino;
@@ -21,15 +25,25 @@ use crate::tree::Change;
 /// a directory, which a task could hold for as long as it likes, as the notice for one name does.
 const NOTIFY_INC_EPOCH: i32 = 8;
 
-/// The way to the kernel.
+/// The code of the notice that drops a node's attributes and pages.
+const NOTIFY_INVAL_INODE: i32 = 2;
+/// The most nodes in one message to the thread that drops pages.
+const NODES_PER_MESSAGE: usize = 512;
+
+/// Sends notices to the kernel.
 pub(crate) struct Kernel {
     notifier: Notifier,
     device: OwnedFd,
+    /// The socket to the thread that runs [`drop_pages`].
+    pages: Mutex<OwnedFd>,
 }
 
 impl Kernel {
-    pub(crate) fn new(notifier: Notifier, device: OwnedFd) -> Self {
-        Self { notifier, device }
+    /// `device` must be the connection's original device, not a clone.
+    pub(crate) fn new(notifier: Notifier, device: OwnedFd) -> io::Result<Self> {
+        let (ours, theirs) = mount::socket_pair()?;
+        start_apart("fusefs-pages", [device.try_clone()?, theirs], drop_pages)?;
+        Ok(Self { notifier, device, pages: Mutex::new(ours) })
     }
 
     /// The device, for whoever keeps it open beside us.
@@ -39,13 +53,19 @@ impl Kernel {
 
     /// Makes every name of the superblock be looked up again. Fails where the kernel is too old.
     pub(crate) fn forget_names(&self) -> io::Result<()> {
-        mount::notify(&self.device, NOTIFY_INC_EPOCH)
+        mount::notify(&self.device, NOTIFY_INC_EPOCH, &[])
     }
 
-    /// Drops the pages and the attributes of a node. A node that the kernel does not know any more
-    /// needs nothing, and a connection that has ended caches nothing.
-    pub(crate) fn forget_pages(&self, ino: Ino) {
-        drop(self.notifier.inval_inode(INodeNo(ino.0), 0, 0));
+    /// Drops the pages and the attributes of nodes, and waits until that is done. Errors are
+    /// ignored: an unknown node and an aborted connection cache nothing.
+    pub(crate) fn forget_pages(&self, nodes: &[Ino]) {
+        for nodes in nodes.chunks(NODES_PER_MESSAGE) {
+            let message: Vec<u8> = nodes.iter().flat_map(|ino| ino.0.to_ne_bytes()).collect();
+            let socket = self.pages.lock();
+            retry_on_intr(|| rustix::net::send(&*socket, &message, SendFlags::NOSIGNAL))
+                .and_then(|_| retry_on_intr(|| rustix::io::read(&*socket, &mut [0])))
+                .ok();
+        }
     }
 
     /// Drops the attributes of a node; else as above.
@@ -62,12 +82,28 @@ impl Kernel {
     pub(crate) fn tell(&self, change: &Change) {
         // Older kernels remember names for a short while only; the server sees to that.
         drop(self.forget_names());
-        for ino in &change.pages {
-            self.forget_pages(*ino);
-        }
+        self.forget_pages(&change.pages);
         for ino in &change.attributes {
             self.forget_attributes(*ino);
         }
+    }
+}
+
+/// Drops the pages of the nodes named in each message, and then acknowledges it.
+///
+/// The notice waits, unkillably, for any page that is still being read. If the process is killed
+/// meanwhile, the clone of the device that holds that read must close so that the read fails. So
+/// this runs on a thread whose descriptor table does not contain the clone.
+fn drop_pages([device, socket]: [OwnedFd; 2]) {
+    let mut buffer = [0; NODES_PER_MESSAGE * size_of::<u64>()];
+    while let Ok((length @ 1.., _)) =
+        retry_on_intr(|| rustix::net::recv(&socket, &mut buffer, RecvFlags::empty()))
+    {
+        for node in buffer.get(..length).unwrap_or_default().chunks_exact(size_of::<u64>()) {
+            // Offset 0 and length 0 stand for the whole file.
+            drop(mount::notify(&device, NOTIFY_INVAL_INODE, &[node, &[0; 16]].concat()));
+        }
+        retry_on_intr(|| rustix::net::send(&socket, &[0], SendFlags::NOSIGNAL)).ok();
     }
 }
 

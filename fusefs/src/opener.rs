@@ -13,15 +13,12 @@ use std::os::fd::OwnedFd;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::io::retry_on_intr;
-use rustix::net::AddressFamily;
 use rustix::net::RecvAncillaryBuffer;
 use rustix::net::RecvAncillaryMessage;
 use rustix::net::RecvFlags;
 use rustix::net::SendAncillaryBuffer;
 use rustix::net::SendAncillaryMessage;
 use rustix::net::SendFlags;
-use rustix::net::SocketFlags;
-use rustix::net::SocketType;
 use vault_memory::sys::start_apart;
 
 use crate::mount;
@@ -34,11 +31,10 @@ const NAME_BYTES_MAX: usize = 255;
 pub(crate) struct Opener(Mutex<OwnedFd>);
 
 impl Opener {
-    pub(crate) fn start(root: &OwnedFd) -> io::Result<Self> {
-        let kind = SocketType::SEQPACKET;
-        let (ours, theirs) =
-            rustix::net::socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)?;
-        start_apart("fusefs-subtrees", [root.try_clone()?, theirs], serve)?;
+    /// Starts the thread. `namespace` is the one in which `root` is [anchored](mount::anchor).
+    pub(crate) fn start(root: &OwnedFd, namespace: &OwnedFd) -> io::Result<Self> {
+        let (ours, theirs) = mount::socket_pair()?;
+        start_apart("fusefs-subtrees", [root.try_clone()?, namespace.try_clone()?, theirs], serve)?;
         Ok(Self(Mutex::new(ours)))
     }
 
@@ -63,21 +59,22 @@ impl Opener {
     }
 }
 
-fn serve([root, socket]: [OwnedFd; 2]) {
+fn serve([root, namespace, socket]: [OwnedFd; 3]) {
+    let entered = mount::enter(&namespace).map_err(|error| errno_of(&error));
     let mut name = [0; NAME_BYTES_MAX];
     loop {
         let heard = retry_on_intr(|| rustix::net::recv(&socket, &mut name, RecvFlags::empty()));
         // Nothing: the file system is gone.
         let Some(name) = heard.ok().and_then(|(_, length)| name.get(..length)) else { return };
-        if name.is_empty() || answer(&socket, mount::subtree(&root, name)).is_err() {
+        let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
+        if name.is_empty() || answer(&socket, clone()).is_err() {
             return;
         }
     }
 }
 
 fn answer(socket: &OwnedFd, tree: io::Result<OwnedFd>) -> Result<(), Errno> {
-    let fault = |error: &io::Error| error.raw_os_error().unwrap_or(Errno::IO.raw_os_error());
-    let errno = tree.as_ref().err().map_or(0, fault).to_ne_bytes();
+    let errno = tree.as_ref().err().map_or(0, |error| errno_of(error).raw_os_error()).to_ne_bytes();
     let files: Vec<_> = tree.iter().map(|tree| tree.as_fd()).collect();
     let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -87,4 +84,8 @@ fn answer(socket: &OwnedFd, tree: io::Result<OwnedFd>) -> Result<(), Errno> {
     let flags = SendFlags::NOSIGNAL;
     retry_on_intr(|| rustix::net::sendmsg(socket, &[IoSlice::new(&errno)], &mut control, flags))?;
     Ok(())
+}
+
+fn errno_of(error: &io::Error) -> Errno {
+    Errno::from_io_error(error).unwrap_or(Errno::IO)
 }

@@ -24,7 +24,6 @@ use rustix::fs::Uid;
 use rustix::io::Errno;
 use rustix::mount::FsMountFlags;
 use rustix::mount::FsOpenFlags;
-use vault_memory::sys::close_to_writers;
 
 use crate::mount;
 use crate::mount::HARMLESS;
@@ -89,9 +88,7 @@ impl RamFiles {
 
     /// A detached mount of the files, read-only, without set-uid bits, devices and programs.
     pub fn tree(&self) -> io::Result<OwnedFd> {
-        let tree = mount::second(&self.root)?;
-        close_to_writers(tree.as_fd())?;
-        Ok(tree)
+        mount::read_only(mount::second(&self.root)?)
     }
 
     /// Changes all files in one step. Descriptors that are open keep what they have.
@@ -187,8 +184,10 @@ fn open_directory(parent: BorrowedFd<'_>, name: &str) -> Result<OwnedFd, Errno> 
 /// Empties a file, or all files below a directory.
 fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    match rustix::fs::openat(parent, name, flags, Mode::empty()) {
+    match rustix::fs::openat(parent, name, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::ISDIR) => for_each_in(parent, name, truncate),
+        // A reader has a lease on it, and could make this process wait for 45 seconds.
+        Err(Errno::WOULDBLOCK) => remove(parent, name),
         opened => Ok(opened.map(drop)?),
     }
 }
@@ -230,8 +229,10 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
 
 /// A file with these bytes that is never swapped, and that only descriptors lead to.
 pub fn nameless_file(bytes: &[u8]) -> io::Result<OwnedFd> {
-    let flags = OFlags::RDWR | OFlags::TMPFILE | OFlags::CLOEXEC;
-    let mut file = std::fs::File::from(rustix::fs::openat(writable()?, ".", flags, Mode::empty())?);
+    // The ramfs of Linux 5.10 has no `O_TMPFILE`.
+    let (root, flags) = (writable()?, OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC);
+    let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
+    rustix::fs::unlinkat(&root, "file", AtFlags::empty())?;
     io::Write::write_all(&mut file, bytes)?;
     Ok(file.into())
 }
@@ -297,16 +298,16 @@ fn timespec(ns: i64) -> Timespec {
 mod tests {
     use super::*;
 
-    /// As kernels before 6.15 need it.
+    /// Takes the paths that Linux 5.10 needs, on any kernel.
     #[test]
     fn files_can_be_changed_after_their_mount_was_cloned_by_way_of_a_namespace() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
         let files = RamFiles::publish(&[]).unwrap();
-        let tree = std::thread::scope(|scope| {
-            scope.spawn(|| mount::attached_and_cloned(&files.root)).join().unwrap().unwrap()
-        });
+        let tree = mount::attach_and_clone(&files.root).unwrap();
+        let tree = mount::remount_and_clone(&tree).unwrap();
+        assert_eq!(rustix::fs::mkdirat(&tree, "new", Mode::RWXU), Err(Errno::ROFS));
         files.replace(&[]).unwrap();
         let shown = rustix::fs::readlinkat(&tree, SET_DIRECTORY, Vec::new()).unwrap();
         assert_eq!(shown.to_str(), Ok("..2"));

@@ -96,8 +96,6 @@ const ALWAYS: PollEvents = READABLE.union(PollEvents::POLLOUT).union(PollEvents:
 /// What the handshake found out; told to the one who started the server.
 #[derive(Default)]
 pub(crate) struct Handshake {
-    /// True if the kernel cannot turn the export of file handles off.
-    pub(crate) is_exportable: AtomicBool,
     /// True if the kernel forgets all names when told.
     pub(crate) forgets_names: AtomicBool,
     /// What the kernel offered.
@@ -196,14 +194,11 @@ impl Server {
 impl Filesystem for Server {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.handshake.offered.store(config.capabilities().bits(), Ordering::Relaxed);
-        // With export on, a task that may read past permissions could open another task's files by
-        // a handle that it made up.
-        if config.add_capabilities(InitFlags::FUSE_NO_EXPORT_SUPPORT).is_err() {
-            self.handshake.is_exportable.store(true, Ordering::Relaxed);
-            return Err(io::ErrorKind::Unsupported.into());
-        }
-        // These make things quicker and more robust; a kernel without them serves as well.
-        let wishes = InitFlags::FUSE_PARALLEL_DIROPS | InitFlags::FUSE_HAS_RESEND;
+        // A kernel without these serves as well. An open by file handle, which older kernels cannot
+        // turn off, is an ordinary request and has to pass the gate.
+        let wishes = InitFlags::FUSE_NO_EXPORT_SUPPORT
+            | InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_HAS_RESEND;
         let granted = config.capabilities() & wishes;
         config.add_capabilities(granted).map_err(|_| io::ErrorKind::Unsupported.into())
     }

@@ -13,6 +13,7 @@ use std::thread;
 
 use fuser::BackgroundSession;
 use fuser::Config;
+use fuser::InitFlags;
 use fuser::Session;
 use fuser::SessionACL;
 use vault_memory::sys::replace_file;
@@ -69,8 +70,10 @@ pub struct Alone {
 pub struct SavedFileSystem {
     /// The connection's device.
     pub device: OwnedFd,
-    /// The detached mount of the hidden root.
+    /// The mount of the hidden root.
     pub root: OwnedFd,
+    /// [`FileSystem::namespace`].
+    pub namespace: Option<OwnedFd>,
     /// [`FileSystem::offered`].
     pub offered: u64,
     /// What [`Opens::waiting`] said last.
@@ -98,12 +101,6 @@ pub enum StartError {
     /// The superblock cannot be made or mounted.
     #[error("cannot make a FUSE mount")]
     Mount(#[source] io::Error),
-    /// The kernel cannot turn the export of file handles off.
-    #[error(
-        "this kernel cannot turn file handles off, so tasks sharing a superblock could read each \
-         other's secrets: Linux 6.9 or newer is needed"
-    )]
-    Exportable,
     /// The kernel and the server did not agree.
     #[error("the FUSE handshake failed")]
     Handshake(#[source] io::Error),
@@ -136,8 +133,9 @@ pub struct FileSystem {
     alone: Option<SubtreeId>,
     kernel: Arc<Kernel>,
     root: OwnedFd,
-    /// Not there if all of it is one subtree.
-    opener: Option<Opener>,
+    /// The mount namespace that holds the root, and the thread that clones subtrees in it. A
+    /// superblock with a single subtree needs neither.
+    shared: Option<(OwnedFd, Opener)>,
     valve: Arc<io::Result<Valve>>,
     session: BackgroundSession,
     offered: u64,
@@ -152,9 +150,12 @@ impl FileSystem {
         let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
         let parts = Parts::of(Tree::new(NodeIds::new(options.key)), &options);
         // The greeting is in the device already, so this does not wait.
-        let session = greet(parts.server(), device, options.threads, &parts.handshake)?;
-        let root = || mount::detached(&context).map_err(StartError::Mount);
-        Self::serve(session, parts, beside, root)
+        let session = greet(parts.server(), device, options.threads)?;
+        if !can_resend(parts.handshake.offered.load(Ordering::Relaxed)) {
+            serve_on_clone(&session, &beside).map_err(StartError::Device)?;
+        }
+        let root = mount::detached(&context).map_err(StartError::Mount)?;
+        Self::serve(session, parts, beside, root, None)
     }
 
     /// Goes on with the file system of a process that is gone, whose descriptors somebody kept. What tasks asked
@@ -181,13 +182,17 @@ impl FileSystem {
         let parts = Parts::of(tree, &options);
         // The kernel greets once. The library wants to be greeted, so somebody else does it.
         let (stand_in, kernel) = mount::greeted(left.offered).map_err(StartError::Device)?;
-        let session = greet(parts.server(), stand_in, options.threads, &parts.handshake)?;
-        replace_file(session.as_fd(), left.device.as_fd()).map_err(StartError::Device)?;
+        let session = greet(parts.server(), stand_in, options.threads)?;
+        let switched = if can_resend(left.offered) {
+            // Before serving starts, or a request could be answered twice.
+            replace_file(session.as_fd(), left.device.as_fd())
+                .and_then(|()| mount::notify(&left.device, mount::NOTIFY_RESEND, &[]))
+        } else {
+            serve_on_clone(&session, &left.device)
+        };
+        switched.map_err(StartError::Device)?;
         drop(kernel);
-        let root = || Ok(left.root);
-        // Without it, whoever was not answered before waits for ever; once somebody serves, it would be answered twice.
-        mount::notify(&left.device, mount::NOTIFY_RESEND).map_err(StartError::Device)?;
-        let resumed = Self::serve(session, parts, left.device, root)?;
+        let resumed = Self::serve(session, parts, left.device, left.root, left.namespace)?;
         // Whoever waited may have missed something.
         left.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
         Ok(resumed)
@@ -197,20 +202,19 @@ impl FileSystem {
         session: Session<Server>,
         parts: Parts,
         beside: OwnedFd,
-        root: impl FnOnce() -> Result<OwnedFd, StartError>,
+        root: OwnedFd,
+        namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
         let Parts { gate, pending, handshake, watches, alone } = parts;
-        let kernel = Arc::new(Kernel::new(session.notifier(), beside));
+        let kernel = Arc::new(Kernel::new(session.notifier(), beside).map_err(StartError::Thread)?);
         handshake.forgets_names.store(kernel.forget_names().is_ok(), Ordering::Relaxed);
-        let root = root()?;
         let session = session.spawn().map_err(StartError::Thread)?;
         let valve = Arc::new(Valve::of(&root));
         start_notifier(Arc::clone(&kernel), Arc::clone(&pending), Arc::clone(&valve))
             .map_err(StartError::Thread)?;
-        let opener = alone.is_none().then(|| Opener::start(&root)).transpose();
-        let opener = opener.map_err(StartError::Thread)?;
+        let shared = alone.is_none().then(|| share(&root, namespace)).transpose()?;
         let offered = handshake.offered.load(Ordering::Relaxed);
-        Ok(Self { gate, pending, watches, alone, kernel, root, opener, valve, session, offered })
+        Ok(Self { gate, pending, watches, alone, kernel, root, shared, valve, session, offered })
     }
 
     /// Shows a new subtree; nobody may open anything in it yet. An identity is used once: it must
@@ -249,14 +253,15 @@ impl FileSystem {
     }
 
     /// A detached mount of one subtree alone, read-only, without set-uid bits, devices and programs,
-    /// to be moved into the task's mount namespace. Each call gives another mount.
+    /// to be moved into the task's mount namespace. Each call gives another mount, but a file system
+    /// that is [`Alone`] may give only one.
     pub fn tree_of(&self, id: SubtreeId) -> io::Result<OwnedFd> {
         if !self.gate.tree().has(id) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        match &self.opener {
-            Some(opener) => opener.open(&id.segment()),
-            None => mount::whole(&self.root),
+        match &self.shared {
+            Some((_, opener)) => opener.open(&id.segment()),
+            None => mount::second(&self.root),
         }
     }
 
@@ -271,9 +276,21 @@ impl FileSystem {
         self.kernel.device().as_fd()
     }
 
-    /// The detached mount of the hidden root, for a process that is to go on after this one.
+    /// The mount of the hidden root, for a process that is to go on after this one.
     pub fn root(&self) -> BorrowedFd<'_> {
         self.root.as_fd()
+    }
+
+    /// Returns the mount namespace that holds the root of a shared file system. The next process
+    /// needs it to hand out mounts.
+    pub fn namespace(&self) -> Option<BorrowedFd<'_>> {
+        self.shared.as_ref().map(|(namespace, _)| namespace.as_fd())
+    }
+
+    /// Returns whether requests that were in hand when a server died go to its successor.
+    /// Otherwise they fail with `ECONNABORTED`.
+    pub fn resends(&self) -> bool {
+        can_resend(self.offered)
     }
 
     /// What the kernel said that it can do, for [`SavedFileSystem`].
@@ -340,20 +357,31 @@ impl Parts {
     }
 }
 
-/// Has the library greeted, and hears what it cannot do.
+/// Performs the FUSE handshake.
 fn greet(
     server: Server,
     device: OwnedFd,
     threads: NonZeroUsize,
-    handshake: &Handshake,
 ) -> Result<Session<Server>, StartError> {
-    Session::from_fd(server, device, SessionACL::All, config(threads)).map_err(|source| {
-        if handshake.is_exportable.load(Ordering::Relaxed) {
-            StartError::Exportable
-        } else {
-            StartError::Handshake(source)
-        }
-    })
+    Session::from_fd(server, device, SessionACL::All, config(threads))
+        .map_err(StartError::Handshake)
+}
+
+fn can_resend(offered: u64) -> bool {
+    InitFlags::from_bits_retain(offered).contains(InitFlags::FUSE_HAS_RESEND)
+}
+
+/// Moves a session to a clone of the device. If this process dies, the requests in its hands then
+/// fail. On the original, which the supervisor keeps open, they would wait forever.
+fn serve_on_clone(session: &Session<Server>, device: &OwnedFd) -> io::Result<()> {
+    replace_file(session.as_fd(), mount::clone_device(device)?.as_fd())
+}
+
+/// Prepares a shared file system for handing out mounts of its subtrees.
+fn share(root: &OwnedFd, inherited: Option<OwnedFd>) -> Result<(OwnedFd, Opener), StartError> {
+    let namespace = inherited.map_or_else(|| mount::anchor(root), Ok).map_err(StartError::Mount)?;
+    let opener = Opener::start(root, &namespace).map_err(StartError::Thread)?;
+    Ok((namespace, opener))
 }
 
 fn config(threads: NonZeroUsize) -> Config {
@@ -371,7 +399,7 @@ fn start_notifier(
 ) -> io::Result<()> {
     let run = move || {
         while let Some(ino) = pending.next() {
-            kernel.forget_pages(ino);
+            kernel.forget_pages(&[ino]);
         }
         // Nobody serves any more. Our copy of the device would keep readers waiting for ever if the
         // serving threads ended by a fault; if they were stopped, the connection is gone already.
@@ -428,7 +456,7 @@ mod tests {
         // The server waits for it.
         let tree = files.gate.tree_mut();
         thread::scope(|scope| {
-            scope.spawn(|| files.opener.as_ref().unwrap().open("any"));
+            scope.spawn(|| files.shared.as_ref().unwrap().1.open("any"));
             while !is_asked() {}
             rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).unwrap();
         });

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 
@@ -209,6 +210,15 @@ struct Subtree {
     admitted: Option<Inside>,
     /// Every leaf of the subtree, also those that only an open descriptor holds.
     leaves: BTreeSet<Ino>,
+    /// Computed once after each change, so that a task cannot make others wait by asking often.
+    summary: OnceLock<Summary>,
+}
+
+/// What a subtree shows, as `..events` and `statfs` report it.
+struct Summary {
+    versions: Arc<str>,
+    bytes: u64,
+    files: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -407,11 +417,21 @@ impl Tree {
     }
 
     /// The names and versions that a subtree shows, each in a line.
-    pub(crate) fn versions(&self, id: SubtreeId) -> String {
-        let shown = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
-        let sorted: BTreeMap<_, _> = shown.collect();
-        let line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
-        sorted.into_iter().map(line).collect()
+    pub(crate) fn versions(&self, id: SubtreeId) -> Arc<str> {
+        self.summary(id).map(|summary| Arc::clone(&summary.versions)).unwrap_or_default()
+    }
+
+    fn summary(&self, id: SubtreeId) -> Option<&Summary> {
+        Some(self.subtrees.get(&id)?.summary.get_or_init(|| {
+            let shown = self.shown(id).map(|leaf| (&leaf.identity.name, leaf.identity.version));
+            let sorted: BTreeMap<_, _> = shown.collect();
+            let line = |(name, version): (&FileName, u64)| format!("{} {version}\n", name.as_str());
+            Summary {
+                files: u64::try_from(sorted.len()).unwrap_or(u64::MAX),
+                bytes: self.shown(id).map(Leaf::size).fold(0, u64::saturating_add),
+                versions: sorted.into_iter().map(line).collect::<String>().into(),
+            }
+        }))
     }
 
     /// The files that a subtree shows now.
@@ -549,11 +569,9 @@ impl Tree {
             (None, Some(id)) => Some(*id),
             (None, None) => self.leaves.get(&ino).map(|leaf| leaf.subtree),
         };
-        let sizes = id.into_iter().flat_map(|id| self.shown(id)).map(Leaf::size);
-        sizes.fold(Room { bytes: 0, files: 0 }, |room, size| Room {
-            bytes: room.bytes.saturating_add(size),
-            files: room.files.saturating_add(1),
-        })
+        let summary = id.and_then(|id| self.summary(id));
+        let (bytes, files) = summary.map_or((0, 0), |summary| (summary.bytes, summary.files));
+        Room { bytes, files }
     }
 }
 

@@ -57,7 +57,7 @@ impl Watches {
         handle: u64,
         subtree: SubtreeId,
         offset: u64,
-        now: impl FnOnce() -> (u64, String),
+        now: impl FnOnce() -> (u64, Arc<str>),
     ) -> Arc<str> {
         let mut watches = self.0.lock();
         // One that was opened before this process served has no entry yet.
@@ -66,7 +66,6 @@ impl Watches {
             return watches.get(&handle).map_or_else(|| "".into(), |watch| Arc::clone(&watch.text));
         }
         let (seen, text) = now();
-        let text: Arc<str> = text.into();
         let watch = watches.entry(handle).or_insert_with(|| Watch::of(subtree, seen));
         (watch.seen, watch.text) = (seen, Arc::clone(&text));
         text
@@ -113,8 +112,8 @@ mod tests {
         assert!(watches.open(1, id(1), 5));
         assert!(!watches.has_news(1, 5));
         assert!(watches.has_news(1, 6));
-        assert_eq!(&*watches.read(1, id(1), 0, || (6, "a 2\n".to_owned())), "a 2\n");
-        assert_eq!(&*watches.read(1, id(1), 2, || (7, "a 3\n".to_owned())), "a 2\n");
+        assert_eq!(&*watches.read(1, id(1), 0, || (6, "a 2\n".into())), "a 2\n");
+        assert_eq!(&*watches.read(1, id(1), 2, || (7, "a 3\n".into())), "a 2\n");
         assert!(!watches.has_news(1, 6));
         watches.close(1);
         assert!(watches.has_news(1, 6), "what is not known may have missed something");

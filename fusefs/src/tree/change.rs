@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use super::Directory;
@@ -62,7 +63,8 @@ impl Tree {
         self.events.insert(events, id);
         let set = self.revision_of(id, &files);
         let (changes, previous, admitted, leaves) = (0, None, None, BTreeSet::new());
-        let published = Subtree { top, events, changes, set, previous, admitted, leaves };
+        let summary = OnceLock::new();
+        let published = Subtree { top, events, changes, set, previous, admitted, leaves, summary };
         self.subtrees.insert(id, published);
         self.show(id, &files);
         Ok(())
@@ -114,6 +116,7 @@ impl Tree {
         let mut change = Change::default();
         let Some(subtree) = self.subtrees.get_mut(&id) else { return change };
         subtree.changes = subtree.changes.saturating_add(1);
+        subtree.summary.take();
         let is_meant =
             |leaf: &Leaf| leaf.identity.object == object && leaf.identity.version == version;
         let gone: BTreeSet<Ino> = subtree
@@ -175,7 +178,8 @@ impl Tree {
     /// Puts the files into the top directory and into that of their revision. Gives back the nodes
     /// that were there before with other attributes.
     fn show(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
-        let Some(subtree) = self.subtrees.get(&id) else { return Vec::new() };
+        let Some(subtree) = self.subtrees.get_mut(&id) else { return Vec::new() };
+        subtree.summary.take();
         let (top, set) = (subtree.top, subtree.set);
         let mut changed = Vec::new();
         let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();

@@ -453,7 +453,8 @@ fn a_directory_keeps_its_node_while_its_files_change_and_goes_with_the_last_one(
     tree.replace(id(1), files(2)).unwrap();
     assert_eq!(at(&tree, outer, "b"), Ok(inner));
     assert_ne!(at(&tree, inner, "key").unwrap(), first);
-    assert_eq!(tree.versions(id(1)), "a-z 1\na/b/key 2\n");
+    assert_eq!(&*tree.versions(id(1)), "a-z 1\na/b/key 2\n");
+    assert!(Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))), "it is computed once");
     let both = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
     let refused = PublishError::FileAndDirectory { name: "a/b".to_owned() };
     assert_eq!(tree.replace(id(1), both), Err(refused));

@@ -297,7 +297,8 @@ fn tmpfs(files: &[fusefs::File]) -> OwnedFd {
         let modified = std::time::UNIX_EPOCH + since;
         fs::File::open(&path).unwrap().set_modified(modified).unwrap();
     }
-    vault_memory::sys::close_to_writers(tree.as_fd()).unwrap();
+    rustix::mount::fsconfig_set_flag(context.as_fd(), "ro").unwrap();
+    rustix::mount::fsconfig_reconfigure(context.as_fd()).unwrap();
     tree
 }
 
@@ -322,6 +323,11 @@ fn every_call_gives_what_a_tmpfs_gives() {
                 let (mut ours, mut theirs) = (again(&published.tree), again(&plain));
                 for call in &calls {
                     let (given, expected) = (ours.call(call), theirs.call(call));
+                    // Before Linux 6.6 a tmpfs has no user attributes, so it cannot be the model.
+                    let expected = match (call, expected) {
+                        (Call::Attribute(_), Err(Errno::OPNOTSUPP)) => Err(Errno::NODATA),
+                        (_, expected) => expected,
+                    };
                     prop_assert!(given == expected, "{call:?}: {given:?}, a tmpfs: {expected:?}");
                 }
                 Ok(())

@@ -60,13 +60,7 @@ impl Opens for Recorder {
 
 /// Nothing, after saying why, if mounts cannot be made here.
 fn can_mount() -> bool {
-    let features = fusefs::features();
-    let is_able = features.has_shared_fuse();
-    if !is_able {
-        let missing: Vec<String> = features.missing.iter().map(ToString::to_string).collect();
-        skip(&missing.join("; "));
-    }
-    is_able
+    fusefs::probe().inspect_err(|error| skip(&error.to_string())).is_ok()
 }
 
 /// As above, for what needs every user of the host: a user namespace maps only some of them, and

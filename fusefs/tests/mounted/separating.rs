@@ -251,39 +251,49 @@ fn a_private_map_dies_when_its_subtree_is_felled() {
     assert!(!child.wait().unwrap().success());
 }
 
-// Case D16.
+// Cases D16, D42.
 #[test]
 fn a_made_up_file_handle_opens_nothing() {
     if !can_mount_as_host_root() {
         return;
     }
-    let calls = match std::env::consts::ARCH {
-        "x86_64" => ["303", "304"],
-        "aarch64" => ["264", "265"],
+    let open_by_handle = match std::env::consts::ARCH {
+        "x86_64" => "304",
+        "aarch64" => "265",
         _ => return skip("the numbers of the handle calls are not known for this machine"),
     };
     let published = Published::with(vec![file("token", 1, b"sesame")]);
     // Looked up and open, so that the kernel has the node in its cache: the attacker's best case.
     let held = fs::File::open(published.path("token")).unwrap();
     let ino = std::os::unix::fs::MetadataExt::ino(&held.metadata().unwrap());
-    // First the honest way to a handle, then one put together from node id and generation.
-    let program = "use strict; use Errno; my ($get, $open, $dir, $ino) = @ARGV;\n\
-        opendir(my $d, $dir) or die $!; my $fd = fileno($d);\n\
-        my $name = 'token'; my $h = pack('Ii', 128, 0) . (\"\\0\" x 128); my $m = pack('i', 0);\n\
-        my $r = syscall($get+0, $fd, $name, $h, $m, 0);\n\
-        print $r == 0 ? 'got' : $!{EOPNOTSUPP} ? 'none' : \"? $!\"; print ' ';\n\
+    // From here on the file belongs to another task.
+    let owner = Namespace::new();
+    published.system.admit(published.id, PidNamespace::of(owner.init).unwrap()).unwrap();
+    // The attacker's own directory is the way into the shared superblock.
+    let own = fresh_id();
+    published.system.publish(own, vec![]).unwrap();
+    published.system.admit(own, PidNamespace::of(std::process::id()).unwrap()).unwrap();
+    let own = published.system.tree_of(own).unwrap();
+    // A handle consists of the node ID and its generation.
+    let program = "use strict; use Errno; my ($open, $dir, $ino) = @ARGV;\n\
+        opendir(my $d, $dir) or die $!;\n\
         my $made = pack('IiLLL', 12, 0x81, $ino >> 32, $ino & 0xffffffff, 1);\n\
-        $r = syscall($open+0, $fd, $made, 0);\n\
-        print $r >= 0 ? 'opened' : $!{ESTALE} ? 'stale' : \"? $!\";\n";
+        my $r = syscall($open+0, fileno($d), $made, 0);\n\
+        print $r >= 0 ? 'opened' : $!{ESTALE} ? 'stale' : $!{EACCES} ? 'refused' : \"? $!\";\n";
     let output = Command::new("perl")
-        .args(["-e", program, calls[0], calls[1]])
-        .arg(published.path(""))
+        .args(["-e", program, open_by_handle])
+        .arg(path_in(&own, ""))
         .arg(ino.to_string())
         .output();
     let Ok(output) = output else { return skip("perl is needed to make up a file handle") };
     let told = String::from_utf8(output.stdout).unwrap();
     let fault = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(told, "none stale", "{fault}");
+    let no_export = fuser::InitFlags::FUSE_NO_EXPORT_SUPPORT.bits();
+    if published.system.offered() & no_export != 0 {
+        return assert_eq!(told, "stale", "{fault}");
+    }
+    assert_eq!(told, "refused", "{fault}");
+    assert_eq!(published.recorder.records().pop().unwrap().outcome, OpenOutcome::Stranger);
 }
 
 #[test]

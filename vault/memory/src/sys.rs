@@ -17,6 +17,11 @@ pub fn unshare_mounts() -> io::Result<()> {
     unshare(libc::CLONE_NEWNS)
 }
 
+/// Gives the calling thread its own root and working directory, which `setns` requires.
+pub fn unshare_directories() -> io::Result<()> {
+    unshare(libc::CLONE_FS)
+}
+
 /// Gives the calling thread a host name of its own, which is the host's until it is set.
 pub fn unshare_host_name() -> io::Result<()> {
     unshare(libc::CLONE_NEWUTS)
@@ -85,9 +90,26 @@ fn close_all_but<const N: usize>(mut kept: [RawFd; N]) {
 pub fn close_on_exec_from(first: u32) -> io::Result<()> {
     // SAFETY: takes numbers and no pointer; with this flag nothing is closed now, so that no owner
     // of a descriptor in this process finds it gone.
-    checked(unsafe {
+    let marked = checked(unsafe {
         libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC)
-    })
+    });
+    match marked {
+        // Linux 5.10 has the call, but not the flag.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => close_each_on_exec(first),
+        marked => marked,
+    }
+}
+
+fn close_each_on_exec(first: u32) -> io::Result<()> {
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let number = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok());
+        if let Some(number) = number.filter(|number| *number >= first) {
+            let number = number.cast_signed();
+            // SAFETY: takes numbers and no pointer, and closes nothing.
+            checked(unsafe { libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC) }.into())?;
+        }
+    }
+    Ok(())
 }
 
 /// Signals are numbered from one to this.
@@ -224,6 +246,15 @@ pub fn replace_file(descriptor: BorrowedFd<'_>, by: BorrowedFd<'_>) -> io::Resul
     // SAFETY: both are open for the whole call. The descriptor stays open and its owner's; what is read and written
     // through it is another file, which is what is asked for.
     checked(unsafe { libc::dup3(old, new, libc::O_CLOEXEC) }.into())
+}
+
+/// Connects a newly opened `/dev/fuse` to the connection of `original`. When the last descriptor of
+/// the clone closes, the kernel fails the requests that were read from it and never answered.
+pub fn clone_fuse_device(fresh: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io::Result<()> {
+    const FUSE_DEV_IOC_CLONE: libc::Ioctl = libc::_IOR::<u32>(229, 0);
+    let number = original.as_raw_fd();
+    // SAFETY: both descriptors are open for the whole call, and the kernel reads four bytes.
+    checked(unsafe { libc::ioctl(fresh.as_raw_fd(), FUSE_DEV_IOC_CLONE, &raw const number) }.into())
 }
 
 /// Nobody writes through this mount from now on, whoever may through others. It must be one that no path leads to yet, or
