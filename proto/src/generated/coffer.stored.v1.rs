@@ -65,7 +65,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -177,6 +177,10 @@ pub mod command {
         RequestRenewal(::prost::alloc::string::String),
         #[prost(message, tag = "130")]
         ChangeSeat(super::ChangeSeat),
+        #[prost(message, tag = "160")]
+        EndCanary(super::EndCanary),
+        #[prost(message, tag = "161")]
+        ReportVolumes(super::NodeVolumes),
     }
 }
 /// Who asked: absent for the daemon's own commands.
@@ -208,6 +212,110 @@ pub struct Actor {
     /// For the audit record: printable ASCII, 255 bytes at most.
     #[prost(string, tag = "51")]
     pub note: ::prost::alloc::string::String,
+    /// The user who logged in, for a local caller.
+    #[prost(string, tag = "52")]
+    pub login_user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EndCanary {
+    #[prost(uint32, tag = "1")]
+    pub class: u32,
+    #[prost(message, optional, tag = "2")]
+    pub targets: ::core::option::Option<Rotated>,
+    /// Absent if the canary passed.
+    #[prost(message, optional, tag = "3")]
+    pub failure: ::core::option::Option<CanaryFailure>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryFailure {
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryOutcome {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    #[prost(uint64, tag = "3")]
+    pub started_at: u64,
+    #[prost(uint64, tag = "4")]
+    pub ended_at: u64,
+    #[prost(oneof = "canary_outcome::Result", tags = "5, 6, 7")]
+    pub result: ::core::option::Option<canary_outcome::Result>,
+}
+/// Nested message and enum types in `CanaryOutcome`.
+pub mod canary_outcome {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "5")]
+        Passed(super::Blank),
+        #[prost(message, tag = "6")]
+        Failed(super::CanaryFailure),
+        #[prost(message, tag = "7")]
+        Aborted(super::Blank),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeVolumes {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub report: ::core::option::Option<VolumeReport>,
+}
+/// The containers and systemd units that hold secrets on one node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeReport {
+    #[prost(bool, tag = "1")]
+    pub serves_docker: bool,
+    #[prost(bool, tag = "2")]
+    pub tasks_unaudited: bool,
+    #[prost(bool, tag = "3")]
+    pub volumes_unaudited: bool,
+    #[prost(string, tag = "4")]
+    pub blind_spot: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub volumes: ::prost::alloc::vec::Vec<VolumeUse>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeUse {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub shown: ::prost::alloc::vec::Vec<Held>,
+    #[prost(message, repeated, tag = "3")]
+    pub consumers: ::prost::alloc::vec::Vec<Consumer>,
+    /// Absent if there is nothing to restart.
+    #[prost(oneof = "volume_use::Restart", tags = "4, 5, 6")]
+    pub restart: ::core::option::Option<volume_use::Restart>,
+}
+/// Nested message and enum types in `VolumeUse`.
+pub mod volume_use {
+    /// Absent if there is nothing to restart.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Restart {
+        #[prost(message, tag = "4")]
+        Wanted(super::Blank),
+        #[prost(message, tag = "5")]
+        Granted(super::Blank),
+        #[prost(string, tag = "6")]
+        Failed(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Consumer {
+    /// Otherwise it is a container.
+    #[prost(bool, tag = "1")]
+    pub is_unit: bool,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub held: ::prost::alloc::vec::Vec<Held>,
+    /// 0 nothing, 1 signal, 2 restart.
+    #[prost(uint32, tag = "4")]
+    pub on_rotation: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCluster {
@@ -1754,7 +1862,7 @@ pub struct Request {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
-    #[prost(oneof = "outcome::Outcome", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "outcome::Outcome", tags = "1, 2, 3, 4, 5")]
     pub outcome: ::core::option::Option<outcome::Outcome>,
 }
 /// Nested message and enum types in `Outcome`.
@@ -1769,7 +1877,25 @@ pub mod outcome {
         Refused(super::Refusal),
         #[prost(message, tag = "4")]
         Rotated(super::Rotated),
+        #[prost(message, tag = "5")]
+        RolledBack(super::RolledBack),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RolledBack {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<RolledBackOne>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolledBackOne {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub from: u32,
+    #[prost(uint32, tag = "3")]
+    pub to: u32,
+    #[prost(bool, tag = "4")]
+    pub was_canary: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Rotated {
@@ -1956,7 +2082,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61, 62, 63"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2008,6 +2134,10 @@ pub mod snapshot_record {
         /// The entry that last changed rights or logins. Absent for 0.
         #[prost(uint64, tag = "61")]
         PolicyIndex(u64),
+        #[prost(message, tag = "62")]
+        CanaryOutcome(super::CanaryOutcome),
+        #[prost(message, tag = "63")]
+        Volumes(super::NodeVolumes),
     }
 }
 /// A certificate that was issued.

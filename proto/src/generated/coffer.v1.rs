@@ -2032,6 +2032,9 @@ pub struct AuditRecord {
     pub note: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "55")]
     pub open: ::core::option::Option<AuditOpen>,
+    /// The user who logged in, if a local caller came through sudo or the group "coffer".
+    #[prost(string, tag = "56")]
+    pub login_user: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditObject {
@@ -2042,6 +2045,9 @@ pub struct AuditObject {
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
+    /// The version that was read, written or activated; 0 if the call is not about one.
+    #[prost(uint32, tag = "4")]
+    pub version: u32,
 }
 /// A process of a task opened a secret or config, or tried to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2055,6 +2061,12 @@ pub struct AuditOpen {
     /// The file that the process runs.
     #[prost(string, tag = "4")]
     pub program: ::prost::alloc::string::String,
+    /// Set for a reader that is not a task, as in "container web-1" or "unit shop.service".
+    #[prost(string, tag = "5")]
+    pub reader: ::prost::alloc::string::String,
+    /// Set if this is no open, but a note that opens may be missing. It says why.
+    #[prost(string, tag = "6")]
+    pub gap: ::prost::alloc::string::String,
 }
 /// A bounded piece of one log of one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4149,6 +4161,9 @@ pub struct InitRequest {
     /// `force_new_cluster`, which a daemon that does not know this field would act on.
     #[prost(bool, tag = "50")]
     pub only_ask: bool,
+    /// Serves volumes to this node's Docker Engine, now and after restarts.
+    #[prost(bool, tag = "5")]
+    pub volumes: bool,
     #[prost(message, optional, tag = "4")]
     pub settings: ::core::option::Option<SwarmSettings>,
 }
@@ -4318,9 +4333,11 @@ pub struct JoinRequest {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(enumeration = "Availability", tag = "4")]
     pub availability: i32,
-    /// As in `InitRequest`.
+    /// Both as in `InitRequest`.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub volumes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {
@@ -5005,9 +5022,46 @@ pub struct Value {
     /// Configs alone: the current version's value, for those who may read it.
     #[prost(bytes = "vec", tag = "9")]
     pub data: ::prost::alloc::vec::Vec<u8>,
-    /// Which services' tasks hold which version, by version; a thousand at most.
+    /// Who holds which version; a thousand entries at most. A list may have several for one service.
     #[prost(message, repeated, tag = "10")]
     pub holders: ::prost::alloc::vec::Vec<Holder>,
+    /// The rest is set only where one object was asked for.
+    /// The running canary, or else the last one.
+    #[prost(message, optional, tag = "11")]
+    pub canary: ::core::option::Option<Canary>,
+    /// The holders that should have another version by now; a thousand at most.
+    #[prost(message, repeated, tag = "12")]
+    pub lagging: ::prost::alloc::vec::Vec<LaggingHolder>,
+    /// Reasons why holders may be missing or out of date.
+    #[prost(string, repeated, tag = "13")]
+    pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Canary {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// "running", "passed", "failed" or "aborted".
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// Why it failed.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// 0 while it runs.
+    #[prost(int64, tag = "4")]
+    pub ended_at: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LaggingHolder {
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// As in "unit shop.service on host-2".
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// Set if a restart has failed, so that waiting will not help.
+    #[prost(bool, tag = "4")]
+    pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Holder {
@@ -5017,8 +5071,16 @@ pub struct Holder {
     /// Its ID once it was removed and only its tasks are still there.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
+    /// For a volume: the nodes on which it shows this version.
     #[prost(uint64, tag = "3")]
     pub tasks: u64,
+    /// The containers and systemd units that have it through that service or volume.
+    #[prost(uint64, tag = "4")]
+    pub containers: u64,
+    #[prost(uint64, tag = "5")]
+    pub units: u64,
+    #[prost(bool, tag = "6")]
+    pub is_volume: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NewValue {
@@ -5187,6 +5249,24 @@ pub struct ActivateValuesRequest {
 pub struct RollbackValuesRequest {
     #[prost(string, repeated, tag = "1")]
     pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollbackValuesResponse {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<RollbackStep>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackStep {
+    #[prost(uint32, tag = "1")]
+    pub from: u32,
+    #[prost(uint32, tag = "2")]
+    pub to: u32,
+    /// Set if a canary was aborted: `to` was current all along.
+    #[prost(bool, tag = "3")]
+    pub was_canary: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DestroyVersionRequest {
@@ -5477,6 +5557,9 @@ pub struct ListServicesRequest {
     pub limit: u32,
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
+    /// Also lists the services that exist only to be volumes.
+    #[prost(bool, tag = "3")]
+    pub with_volumes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListServicesResponse {
@@ -5498,6 +5581,49 @@ pub struct InspectServiceResponse {
     pub service: ::core::option::Option<Service>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// Set for a volume.
+    #[prost(message, optional, tag = "3")]
+    pub volume: ::core::option::Option<VolumeStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeStatus {
+    /// Ten thousand at most.
+    #[prost(message, repeated, tag = "1")]
+    pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
+    /// Reasons why consumers may be missing or out of date.
+    #[prost(string, repeated, tag = "2")]
+    pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The nodes that have the volume, but do not serve it to Docker.
+    #[prost(string, repeated, tag = "3")]
+    pub unserved_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if restarts after a rotation have stopped.
+    #[prost(string, tag = "4")]
+    pub restart_failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeConsumer {
+    #[prost(string, tag = "1")]
+    pub node_hostname: ::prost::alloc::string::String,
+    /// "container" or "unit".
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub held: ::prost::alloc::vec::Vec<HeldVersion>,
+    /// "nothing", "signal" or "restart".
+    #[prost(string, tag = "5")]
+    pub on_rotation: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldVersion {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Empty if the object was removed, or the caller may not see it.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
@@ -5544,6 +5670,10 @@ pub struct Task {
     /// Absent for a command, and until the container is there. Its ports, while it runs.
     #[prost(message, optional, tag = "15")]
     pub container: ::core::option::Option<super::spec::v1::ContainerStatus>,
+    /// The versions of secrets and configs that it holds. Empty in an answer whose tasks hold
+    /// more than 20,000 together: ask for one service or node then.
+    #[prost(message, repeated, tag = "16")]
+    pub held: ::prost::alloc::vec::Vec<HeldVersion>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListTasksResponse {
@@ -5565,6 +5695,9 @@ pub struct ServiceAndTasks {
 pub struct RemoveServiceRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
+    /// Removes a volume even if it is in use.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveServiceResponse {
@@ -9019,7 +9152,10 @@ pub mod secrets_client {
         pub async fn rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackValuesResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -9139,7 +9275,10 @@ pub mod secrets_server {
         async fn rollback(
             &self,
             request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackValuesResponse>,
+            tonic::Status,
+        >;
         async fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
@@ -9548,7 +9687,7 @@ pub mod secrets_server {
                         T: Secrets,
                     > tonic::server::UnaryService<super::RollbackValuesRequest>
                     for RollbackSvc<T> {
-                        type Response = super::ChangeResponse;
+                        type Response = super::RollbackValuesResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -9925,7 +10064,10 @@ pub mod configs_client {
         pub async fn rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackValuesResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -10035,7 +10177,10 @@ pub mod configs_server {
         async fn rollback(
             &self,
             request: tonic::Request<super::RollbackValuesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RollbackValuesResponse>,
+            tonic::Status,
+        >;
         async fn destroy(
             &self,
             request: tonic::Request<super::DestroyVersionRequest>,
@@ -10399,7 +10544,7 @@ pub mod configs_server {
                         T: Configs,
                     > tonic::server::UnaryService<super::RollbackValuesRequest>
                     for RollbackSvc<T> {
-                        type Response = super::ChangeResponse;
+                        type Response = super::RollbackValuesResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

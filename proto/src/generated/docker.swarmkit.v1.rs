@@ -1088,6 +1088,9 @@ pub struct UpdateTaskStatusRequest {
     pub session_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub updates: ::prost::alloc::vec::Vec<TaskStatusUpdate>,
+    /// Ours: the node's containers and units, as a `coffer.stored.v1.VolumeReport`.
+    #[prost(bytes = "vec", optional, tag = "1000")]
+    pub coffer_volumes: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatusUpdate {
@@ -1132,8 +1135,12 @@ pub struct ContainerStatus {
     #[prost(int32, tag = "3")]
     pub exit_code: i32,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateTaskStatusResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateTaskStatusResponse {
+    /// Ours: the volumes whose containers and units the node may restart now.
+    #[prost(string, repeated, tag = "1000")]
+    pub coffer_restart_turns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AssignmentsRequest {
     #[prost(string, tag = "1")]
