@@ -1,6 +1,7 @@
 //! What the log holds, and what comes of it.
 
 mod forwarding;
+mod outcome;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,30 +10,31 @@ use pki::client::Holder;
 use pki::public;
 use pki::rotation::Generation;
 
-use crate::access::{self, AccessRefusal, Caller};
-use crate::attribution::{Attribution, Note};
+use crate::access::{self, Caller};
+use crate::attribution::Note;
 use crate::audit;
 use crate::backups;
+use crate::canary::Decision;
 use crate::cluster::{ApiRoot, Cluster, VersionedUnlockKey};
 use crate::driver::Driver;
-use crate::event::Event;
 use crate::feature::Level;
 use crate::id::{NodeId, ObjectId, RequestId, ServiceId, TaskId, TokenId};
 use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, Confirmed, Described, KeyPin, Machine, Node, NodeStatus, Role};
 pub use crate::object_kind::ObjectKind;
-use crate::root::{self, RootRefusal};
+use crate::root;
 pub use crate::seal::SealedAt;
 use crate::seal::{Epoch, KeyDigest, Sealed};
 use crate::seat::SeatChange;
 use crate::service::ServiceSpec;
 use crate::settings::SettingsChange;
-use crate::table::LookupError;
 use crate::task::{Held, TaskState, TaskStatus};
 use crate::time::Timestamp;
-use crate::token::{NewToken, Redeem, Standing};
+use crate::token::{NewToken, Redeem};
 use crate::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
+use crate::volume::VolumeReport;
+pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 
 /// One entry of the log: what to do, when the leader took it, and for whom.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +68,8 @@ pub struct Actor {
     pub address: Option<IpAddr>,
     /// For the audit record of its call.
     pub note: Note,
+    /// The user who logged in, if a local caller came through `sudo` or the group `coffer`.
+    pub login_user: Option<Arc<str>>,
 }
 
 impl Actor {
@@ -80,6 +84,7 @@ impl Actor {
         key: None,
         address: None,
         note: Note::NONE,
+        login_user: None,
     };
 }
 
@@ -95,8 +100,10 @@ pub enum Action {
     Rotate(Class, Vec<NewVersion>),
     /// All or none.
     Activate(Class, Vec<(ObjectId, VersionRef)>),
-    /// Makes what was `previous` current again, and the other way round. All or none.
+    /// Aborts each object's canary, or else makes its `previous` version current. All or none.
     Rollback(Class, Vec<ObjectId>),
+    /// The leader's verdict on a canary.
+    EndCanary(Box<Decision>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
     CreateService(ServiceId, Box<ServiceSpec>),
@@ -108,6 +115,8 @@ pub enum Action {
     ChangeTasks(Vec<TaskChange>),
     /// What a node says of its tasks.
     ReportTasks(NodeId, Vec<TaskReport>),
+    /// Replaces a node's report of its containers and units.
+    ReportVolumes(NodeId, Box<VolumeReport>),
     /// A newer data key is wanted than this epoch's: the leader makes it.
     WantEpochAfter(Epoch),
     /// From now on values are sealed under this epoch.
@@ -174,6 +183,22 @@ pub enum Action {
 }
 
 impl Action {
+    /// Returns the version of each of its [objects](Self::objects), if it names them by number.
+    pub fn versions(&self) -> Vec<u32> {
+        let numbers = |all: &[(ObjectId, u32)]| all.iter().map(|(_, number)| *number).collect();
+        if let Self::Rotate(_, versions) = self {
+            versions.iter().map(|version| version.number).collect()
+        } else if let Self::Read(versions) = self {
+            numbers(versions)
+        } else if let Self::EndCanary(decision) = self {
+            numbers(&decision.targets)
+        } else if let Self::DestroyVersion(_, one) = self {
+            vec![one.number]
+        } else {
+            Vec::new()
+        }
+    }
+
     /// The objects that it names: those to be made among them.
     pub fn objects(&self) -> Vec<ObjectId> {
         match self {
@@ -183,6 +208,7 @@ impl Action {
             Self::Activate(_, targets) => targets.iter().map(|(id, _)| *id).collect(),
             Self::Rollback(_, ids) => ids.clone(),
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
+            Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),
             Self::Remove(_, id) => vec![*id],
             Self::DestroyVersion(_, one) => vec![one.id],
             Self::Update(_, update) => vec![update.id],
@@ -209,6 +235,7 @@ impl Action {
             Self::RevokeToken(id) => vec![id.object()],
             Self::ChangeTasks(_)
             | Self::ReportTasks(..)
+            | Self::ReportVolumes(..)
             | Self::WantEpochAfter(_)
             | Self::UseEpoch(_)
             | Self::DropEpochsBefore(_)
@@ -423,175 +450,6 @@ pub struct TaskReport {
     pub held: Option<Vec<Held>>,
     /// The last change of values that the node had seen then.
     pub seen: u64,
-}
-
-/// What applying a command gave.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
-    pub outcome: Outcome,
-    pub events: Vec<Event>,
-    /// What the audit keeps of its author, as things stood before it.
-    pub attribution: Option<Attribution>,
-}
-
-/// What came of a command. Equal on all managers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Done,
-    Created(Vec<ObjectId>),
-    /// What got a version, and its number, in the order of the command.
-    Rotated(Vec<(ObjectId, u32)>),
-    Refused(Refusal),
-}
-
-/// A lawful no. The texts are Swarm's where Swarm has one.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    #[error(
-        "This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one."
-    )]
-    ClusterExists,
-    #[error("there is no cluster yet")]
-    NoCluster,
-    #[error("{kind} {name} already exists")]
-    NameTaken { kind: ObjectKind, name: String },
-    #[error("{kind} {reference} not found")]
-    NotFound { kind: ObjectKind, reference: String },
-    #[error("{kind} {reference} is ambiguous ({matches} matches found)")]
-    Ambiguous { kind: ObjectKind, reference: String, matches: usize },
-    /// A host name is a node's own word: one that is like another node's name or ID must not be taken for it.
-    #[error("node {reference} is ambiguous: it fits {}. Use the ID of the one that is meant", .nodes.join(" and "))]
-    NodesAlike { reference: String, nodes: Vec<String> },
-    #[error("only root may {what}")]
-    RootOnly { what: String },
-    #[error("{kind} '{name}' is in use by the following {}: {}", services_word(.services), .services.join(", "))]
-    InUse { kind: ObjectKind, name: SecretName, services: Vec<String> },
-    #[error("{}: {}", if .names.len() == 1 { "secret not found" } else { "secrets not found" }, .names.join(", "))]
-    GrantedSecretsMissing { names: Vec<String> },
-    #[error("{}: {}", if .names.len() == 1 { "config not found" } else { "configs not found" }, .names.join(", "))]
-    GrantedConfigsMissing { names: Vec<String> },
-    #[error("renaming services is not supported: '{name}' stays '{name}'")]
-    NoRename { name: String },
-    #[error("service {name} does not have a previous spec")]
-    NoPreviousSpec { name: String },
-    #[error("update out of sequence")]
-    OutOfSequence,
-    /// Sealed before the data key was rotated. The manager seals again; nobody else sees this.
-    #[error("the data key was rotated meanwhile")]
-    OldKey,
-    /// Another rotation took the number that a version was sealed for. As above, unless the caller wanted
-    /// to be told.
-    #[error("another version came first, again and again: try it later")]
-    NumberTaken,
-    #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {name}")]
-    NoVersion { kind: ObjectKind, name: SecretName, version: VersionRef },
-    #[error("{kind} '{name}' has no previous version to go back to")]
-    NoPrevious { kind: ObjectKind, name: SecretName },
-    #[error("version {number} of {kind} '{name}' is {why}")]
-    VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, why: String },
-    #[error(
-        "version {number} of {kind} '{name}' is held by {}. Wait until they have switched, or destroy it with --force: they keep what they have",
-        holders_words(.holders, *.others)
-    )]
-    VersionHeld {
-        kind: ObjectKind,
-        name: SecretName,
-        number: u32,
-        holders: Vec<HolderName>,
-        /// Services that are not named here.
-        others: u64,
-    },
-    #[error("{kind} '{name}' has as many version labels as are kept")]
-    LabelsTooMany { kind: ObjectKind, name: SecretName },
-    #[error("{kind} '{name}' is named twice in one request")]
-    NamedTwice { kind: ObjectKind, name: SecretName },
-    #[error("attempting to demote the last manager of the swarm")]
-    LastManager,
-    #[error("can't remove member from the raft: this would result in a loss of quorum")]
-    QuorumLoss,
-    #[error(
-        "node {id} is still being demoted: promote it once that has finished (see: coffer status)"
-    )]
-    DemotionUnderWay { id: NodeId },
-    #[error("key {key} doesn't exist in node's labels")]
-    NoLabel { key: String },
-    #[error(
-        "node {id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal"
-    )]
-    NodeIsManager { id: NodeId },
-    #[error("node {id} is not down and can't be removed")]
-    NodeIsNotDown { id: NodeId },
-    #[error(
-        "node {id} is a Docker Engine, which is a worker here and nothing else: a manager runs cofferd, and joins with the token that 'coffer swarm join-token manager' shows"
-    )]
-    NodeIsEngine { id: NodeId },
-    #[error(
-        "no place for another node: at most {max} are admitted for this role. Remove nodes that are gone: coffer node rm. If you do not know them, rotate the token first: coffer swarm join-token --rotate worker"
-    )]
-    NodesTooMany { max: usize },
-    /// The node's role was changed while its certificate was made: it asks again.
-    #[error("the role of node {id} changed meanwhile")]
-    RoleChanged { id: NodeId },
-    /// A renewal with a newer key came first: the node asks again with the key that it has now.
-    #[error(
-        "the key that node {id} proved itself with is not in its record any more. If its files are an older copy: coffer swarm leave --force there, then join again (coffer node reenroll {id})"
-    )]
-    KeyEnded { id: NodeId },
-    #[error("the key of the certificate request is another node's")]
-    KeyTaken,
-    /// Whoever shows it is told no more than of a token that never was.
-    #[error("join token {id} is {standing}")]
-    TokenWorthless { id: TokenId, standing: Standing },
-    #[error("the swarm has as many join tokens as it may have: {max}; revoke some")]
-    TokensTooMany { max: usize },
-    #[error(
-        "the managers' join token is being changed, because a manager went: see \"coffer swarm join-token manager\" for the new one"
-    )]
-    TokenChanges,
-    #[error(transparent)]
-    Root(#[from] RootRefusal),
-    #[error(transparent)]
-    Access(#[from] AccessRefusal),
-}
-
-/// A service of which tasks hold a version, and how many do.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HolderName {
-    /// Its ID once it has no name any more.
-    pub service: String,
-    pub tasks: u64,
-}
-
-fn services_word(services: &[String]) -> &'static str {
-    if services.len() == 1 { "service" } else { "services" }
-}
-
-/// `3 tasks: api (1), web (2)`.
-fn holders_words(holders: &[HolderName], others: u64) -> String {
-    let tasks = holders.iter().map(|holder| holder.tasks).fold(0, u64::saturating_add);
-    let named = holders.iter().map(|HolderName { service, tasks }| format!("{service} ({tasks})"));
-    let named = named.collect::<Vec<_>>().join(", ");
-    match (tasks, others) {
-        (1, 0) => format!("1 task: {named}"),
-        (_, 0) => format!("{tasks} tasks: {named}"),
-        (_, others) => format!("{tasks} tasks of {named}, and by {others} services more"),
-    }
-}
-
-impl Refusal {
-    /// Whether the same request is sealed and sent again: it has no answer yet.
-    pub fn is_sealed_too_late(&self) -> bool {
-        matches!(self, Self::OldKey | Self::NumberTaken)
-    }
-
-    /// A reference that names no single object.
-    pub fn lookup(kind: impl Into<ObjectKind>, reference: &str, failed: LookupError) -> Self {
-        let (kind, reference) = (kind.into(), reference.to_owned());
-        match failed {
-            LookupError::NotFound => Self::NotFound { kind, reference },
-            LookupError::Ambiguous(matches) => Self::Ambiguous { kind, reference, matches },
-        }
-    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,11 @@ pub struct Change {
     pub new: String,
 }
 
+impl Change {
+    /// The name of the change that ends a canary.
+    pub const CANARY: &str = "canary";
+}
+
 impl Event {
     /// Of texts that it has for itself.
     pub fn text_bytes(&self) -> usize {

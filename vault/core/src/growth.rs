@@ -90,6 +90,8 @@ impl State {
             | Action::DestroyVersion(..)
             | Action::RemoveService(_)
             | Action::ChangeTasks(_)
+            | Action::EndCanary(_)
+            | Action::ReportVolumes(..)
             | Action::ReportTasks(..)
             | Action::WantEpochAfter(_)
             | Action::UseEpoch(_)

@@ -1,5 +1,6 @@
 //! What somebody should look at: facts in, warnings out, each with its cure.
 
+mod delivery;
 mod raft;
 
 use std::collections::BTreeMap;
@@ -18,6 +19,7 @@ use crate::limits::{
 use crate::peer_set::Exclusion;
 use crate::roster::Roster;
 use crate::schedule::ServiceTroubles;
+use crate::state::DeliveryTroubles;
 use crate::time::{Civil, Timestamp};
 
 /// How the warning of a missing leader begins: `coffer` knows it by that.
@@ -117,6 +119,7 @@ pub struct Facts {
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
+    pub delivery: DeliveryTroubles,
     /// What other managers warn of that is to be seen there alone: their `own_warnings`.
     pub told: Vec<Warning>,
 }
@@ -170,6 +173,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     engines(facts, &mut all);
     stored_certificates(facts, &mut all);
     services(&facts.services, &mut all);
+    delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);
     own.extend(facts.told.iter().cloned());
     own.sort_by(|one, other| one.text.cmp(&other.text));

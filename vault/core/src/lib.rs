@@ -52,6 +52,7 @@ pub mod reason;
 pub mod recovery;
 pub mod renewal;
 pub mod request;
+pub mod rollout;
 pub mod root;
 pub mod roster;
 pub mod schedule;

@@ -222,6 +222,12 @@ pub const HELD_REPORTED_MAX: usize = 10_000;
 pub const NODES_NAMED_MAX: usize = 5;
 /// From this length on, a name that is also the beginning of another object's ID is no accident.
 pub const ALIKE_BYTES_MIN: usize = 8;
+/// Volumes, containers and units in one node's report: at most 300 KiB of names.
+pub const CONSUMERS_MAX: usize = 1_000;
+/// A name or a reason in that report. Unit names have at most 255 bytes.
+pub const CONSUMER_TEXT_BYTES_MAX: usize = 256;
+/// How long a holder may keep an old version before `status` warns: time for a short rolling update.
+pub const LAG_WARN_SECS: u64 = 60;
 /// Holders that are shown of one object: a tenth of a page of a list.
 pub const HOLDERS_SHOWN_MAX: usize = 1_000;
 /// A task's last error, as kept in the state.

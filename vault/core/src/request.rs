@@ -46,6 +46,7 @@ fn named(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Created(objects) => objects.len(),
         Outcome::Rotated(versions) => versions.len(),
+        Outcome::RolledBack(steps) => steps.len(),
         Outcome::Refused(
             Refusal::GrantedSecretsMissing { names }
             | Refusal::GrantedConfigsMissing { names }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::access::Policy;
+use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
 use crate::command::{
     Action, Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal,
@@ -33,8 +34,10 @@ use crate::versioned::{Class, Meta, VersionRef, Versioned};
 mod access;
 mod audit;
 mod backups;
+mod canaries;
 mod effects;
 mod held;
+mod holdings;
 mod issued;
 mod lock;
 mod members;
@@ -51,9 +54,11 @@ mod secrets;
 mod services;
 mod tasks;
 mod tokens;
+mod volumes;
 
 pub use effects::{Effect, Effects, RightChange, Sample};
 pub use held::Holder;
+pub use holdings::{DeliveryTroubles, Holding, Lag};
 pub use issued::{Issued, Revoked};
 use members::Members;
 pub use policy_file::{FactChange, Plan};
@@ -61,6 +66,7 @@ pub use restore::Restoring;
 pub use secrets::Values;
 pub use tasks::Tasks;
 pub use tokens::Tokens;
+use volumes::VolumeReports;
 
 /// Everything that the managers agree on.
 #[derive(Clone, Debug)]
@@ -92,10 +98,13 @@ pub struct State {
     configs: Values,
     /// Where secrets have their values from, if not from people: of few.
     drivers: OrdMap<ObjectId, Arc<Driver>>,
+    /// The outcome of each object's last canary.
+    canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
     services: Table<Service>,
     /// Which services' current specs name a secret.
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
+    volume_reports: VolumeReports,
     requests: Requests,
     policy: Arc<Policy>,
 }
@@ -120,9 +129,11 @@ impl Default for State {
             secrets: Values::of(Class::Secret),
             configs: Values::of(Class::Config),
             drivers: OrdMap::new(),
+            canary_outcomes: OrdMap::new(),
             services: Table::default(),
             granted: OrdSet::new(),
             tasks: Tasks::default(),
+            volume_reports: VolumeReports::default(),
             requests: Requests::default(),
             policy: Arc::default(),
         }
@@ -217,6 +228,7 @@ impl State {
             Action::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
             Action::Activate(class, targets) => self.activate_versions(stamp, class, targets),
             Action::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
+            Action::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
             Action::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),
             Action::Update(class, update) => self.update_secret(stamp, class, update),
             Action::CreateService(id, spec) => self.create_service(stamp, id, *spec),
@@ -224,12 +236,8 @@ impl State {
             Action::RollbackService(id, seen) => self.rollback_service(stamp, id, seen),
             Action::RemoveService(id) => self.remove_service(stamp, id),
             Action::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
-            Action::ReportTasks(node, reports) => {
-                for report in reports {
-                    self.report_task(stamp, node, report);
-                }
-                Ok(Outcome::Done)
-            }
+            Action::ReportTasks(node, reports) => Ok(self.report_tasks(stamp, node, reports)),
+            Action::ReportVolumes(node, report) => Ok(self.report_volumes(node, *report)),
             Action::WantEpochAfter(epoch) => Ok(self.want_epoch_after(epoch)),
             Action::UseEpoch(next) => {
                 self.use_epoch(next);
@@ -432,6 +440,13 @@ impl State {
             held: self.to_be_held(&spec.task),
             seen: stamp.index,
         })
+    }
+
+    fn report_tasks(&mut self, stamp: &mut Stamp, node: NodeId, all: Vec<TaskReport>) -> Outcome {
+        for report in all {
+            self.report_task(stamp, node, report);
+        }
+        Outcome::Done
     }
 
     /// A node speaks of its own tasks only, and a state only grows.

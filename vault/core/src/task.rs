@@ -169,6 +169,13 @@ pub struct Task {
     pub seen: u64,
 }
 
+impl Task {
+    /// Returns the name that people know: `web.1`, or `web` for a task of a global service.
+    pub(crate) fn name(&self, service: &str) -> String {
+        if self.slot == 0 { service.to_owned() } else { format!("{service}.{}", self.slot) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -165,7 +165,7 @@ impl Versioned {
     }
 
     /// The number of the version that some tasks read in place of the current one.
-    fn tried(&self) -> Option<u32> {
+    pub fn tried(&self) -> Option<u32> {
         self.pending().filter(|_| self.canary > 0).map(|version| version.number)
     }
 

@@ -97,8 +97,12 @@ impl Rights {
                 .next_multiple_of(1 << 20)
                 .min(facts.memory_used.max(facts.memory_budget));
         }
-        for services in [&mut facts.services.crashing, &mut facts.services.short] {
-            services.retain(|name| self.may(Verb::See, Kind::Service, name));
+        let (services, delivery) = (&mut facts.services, &mut facts.delivery);
+        for names in [&mut services.crashing, &mut services.short, &mut delivery.failed_restarts] {
+            names.retain(|name| self.may(Verb::See, Kind::Service, name));
+        }
+        for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {
+            objects.retain(|(class, name)| self.may(Verb::See, *class, name));
         }
     }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::service::tests::{grant, granting, spec};
 use crate::state::tests::create_cluster;
+use crate::table::LookupError;
 
 #[test]
 fn refusals_speak_swarms_words() {

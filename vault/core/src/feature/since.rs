@@ -45,6 +45,8 @@ pub fn since(action: &Action) -> Level {
         | Action::DestroyVersion(..)
         | Action::Update(..)
         | Action::RemoveService(_)
+        | Action::EndCanary(_)
+        | Action::ReportVolumes(..)
         | Action::ReportTasks(..)
         | Action::AdmitNode(_)
         | Action::RenewNode(..)

@@ -21,6 +21,7 @@ fn healthy() -> Facts {
         hostname: "a".into(),
         has_leader: true,
         has_failed_read: false,
+        delivery: DeliveryTroubles::default(),
         missing: Vec::new(),
         exclusion: None,
         dispute: None,

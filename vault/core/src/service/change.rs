@@ -15,6 +15,10 @@ pub enum ChangeError {
         "a job cannot become an endless service: remove it, and create the service. If you did not ask for that, upgrade coffer"
     )]
     EndlessJob,
+    #[error(
+        "the label coffer.volume is reserved for volumes, which run no program of their own: use 'coffer volume create', 'update' or 'rm'"
+    )]
+    VolumeLabel,
 }
 
 /// Refuses to make a job endless. A client that knows no jobs asks for just that with each update.

@@ -1,6 +1,6 @@
 //! Which versions tasks hold: what is shown of them, and what is not destroyed because of them.
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::service::{Follow, Grant, TaskSpec};
 use crate::task::{ContainerStatus, Held, Task, TaskState, TaskStatus};
 use crate::time::Timestamp;
 use crate::versioned::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
+use crate::volume::OnRotation;
 
 /// Tasks of one service that hold one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,15 +171,29 @@ impl State {
         (1..).filter(|slot| !on_engines.contains(slot)).take(count.into()).collect()
     }
 
-    /// The first nodes that have tasks of a service. One whose task failed stays one of them.
+    /// Returns the nodes on which a global service tries a version first.
+    ///
+    /// A node that has such a version stays chosen. Otherwise running nodes are preferred, and
+    /// among them those whose containers and units would show that the version is bad.
     pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
-        let mut first = BTreeSet::new();
+        let name = self.holder_name(service);
+        let is_tried = |held: &Held| {
+            self.any_value(held.object).is_some_and(|one| one.tried() == Some(held.version))
+        };
+        let rank = |task: &Arc<Task>| {
+            let used = self.volume_report(task.node).and_then(|report| report.volume(&name));
+            let consumers = used.map_or(&[][..], |used| &used.consumers);
+            let restarts = consumers.iter().any(|one| one.on_rotation == OnRotation::Restart);
+            let tries = task.held.iter().any(is_tried);
+            (Reverse([tries, self.is_ready(task.node), restarts, !consumers.is_empty()]), task.node)
+        };
         let stays =
             |task: &&Arc<Task>| task.desired != TaskState::Remove && !self.is_on_engine(task);
-        for task in self.tasks.of_service(service).filter(stays) {
-            first.insert(task.node);
-            if first.len() > count.into() {
-                first.pop_last();
+        let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(stays).map(rank).collect();
+        let mut first = BTreeSet::new();
+        for (_, node) in ranked {
+            if first.len() < count.into() {
+                first.insert(node);
             }
         }
         first
@@ -232,6 +247,7 @@ impl State {
         }
         let mut needed = self.pins(object);
         needed.extend(self.holders(object.id).map(|holder| holder.version));
+        needed.extend(self.consumed_versions(object.id));
         let on_their_way = self.on_their_way(object);
         let limit = object.limit;
         object.drop_old(limit, |number| needed.contains(&number) || on_their_way.contains(&number));
@@ -257,7 +273,7 @@ impl State {
     }
 
     /// Services whose tasks have something of the object, gone ones among them.
-    fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
+    pub(super) fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
         let granted = self.services_granted(object).map(|service| service.id);
         granted.chain(self.holders(object).map(|holder| holder.service)).collect()
     }
@@ -307,7 +323,14 @@ impl State {
             .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
             .collect();
         if holders.is_empty() {
-            return Ok(());
+            if !self.consumed_versions(object.id).any(|version| version == number) {
+                return Ok(());
+            }
+            let (kind, name) = (class.into(), object.name.clone());
+            let why = format!(
+                "held by a container or a systemd unit: see 'coffer {class} versions {name}', or use --force"
+            );
+            return Err(Refusal::VersionNeeded { kind, name, number, why });
         }
         holders.sort_by(|a, b| a.service.cmp(&b.service));
         let others = holders.len().saturating_sub(HOLDERS_NAMED_MAX);

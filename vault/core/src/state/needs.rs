@@ -70,6 +70,8 @@ impl State {
             // The cluster's own: nobody asks for them.
             | Action::CreateCluster(_)
             | Action::ChangeTasks(_)
+            | Action::EndCanary(_)
+            | Action::ReportVolumes(..)
             | Action::ReportTasks(..)
             | Action::UseEpoch(_)
             | Action::DropEpochsBefore(_)

@@ -16,6 +16,7 @@ use crate::root::NodeTrust;
 use crate::seal::Sealed;
 use crate::seat::Seat;
 use crate::time::Timestamp;
+use crate::volume::VolumeReport;
 
 impl State {
     /// With a key and a token that are known, it is the same node again, which did not get the answer, or which asked
@@ -321,6 +322,7 @@ impl State {
         }
         self.revoke_certificates(stamp.at, id, None);
         self.nodes.remove(&id);
+        self.volume_reports.set(id, VolumeReport::default());
         self.forget_removed(stamp.at.secs());
         self.removed.insert(id, node.certificate_end_secs);
         stamp.event(ObjectKind::Node, EventAction::Remove, id.object(), node.hostname.as_str());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Members, State};
+use super::{Members, State, VolumeReports};
 use crate::node::Node;
 use crate::task::Task;
 use crate::versioned::Meta;
@@ -25,6 +25,7 @@ impl State {
             Meta { version_index: self.index, created_at: self.clock, updated_at: self.clock };
         self.removed.remove(&node.id);
         self.nodes = Members::default();
+        self.volume_reports = VolumeReports::default();
         self.nodes.insert(Node { meta, ..node });
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());

@@ -6,6 +6,7 @@ use pki::issued::Record;
 
 use super::{Revoked, State};
 use crate::access::Policy;
+use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
 use crate::command::Outcome;
 use crate::driver::Driver;
@@ -19,6 +20,7 @@ use crate::task::Task;
 use crate::time::Timestamp;
 use crate::token::Token;
 use crate::versioned::{Class, Versioned};
+use crate::volume::VolumeReport;
 
 /// The parts of a state, as a snapshot brings them back one by one.
 #[derive(Default)]
@@ -66,6 +68,16 @@ impl Restoring {
     /// Where a secret has its values from.
     pub fn driver(&mut self, id: ObjectId, driver: Driver) {
         self.0.drivers.insert(id, Arc::new(driver));
+    }
+
+    /// Restores the outcome of an object's last canary.
+    pub fn canary_outcome(&mut self, id: ObjectId, outcome: CanaryOutcome) {
+        self.0.canary_outcomes.insert(id, Arc::new(outcome));
+    }
+
+    /// Restores a node's report of its containers and units.
+    pub fn volume_report(&mut self, node: NodeId, report: VolumeReport) {
+        self.0.volume_reports.set(node, report);
     }
 
     /// One node.

@@ -5,6 +5,7 @@ use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
 use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
 use crate::feature::{PEOPLE, RIGHTS};
+use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
 use crate::node::{Node, Role};
 #[cfg(debug_assertions)]
@@ -166,17 +167,14 @@ impl State {
     /// What of an action is for root alone: what makes a manager or takes one away, what changes the root certificate
     /// or the unlock key, and what is as good as root on a node.
     fn root_only(&self, action: &Action) -> Option<String> {
+        let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let what = match action {
             Action::CreateService(_, spec) => return needs_root(None, Some(spec)),
             Action::RedeemTicket(redeem) => return needs_root(None, Some(&redeem.spec)),
             Action::UpdateService(update) => {
-                let known = self.services.get(update.id.object());
-                return needs_root(known.map(AsRef::as_ref), Some(&update.spec));
+                return needs_root(known(update.id), Some(&update.spec));
             }
-            Action::RollbackService(id, _) => {
-                let known = self.services.get(id.object());
-                return needs_root(known.map(AsRef::as_ref), None);
-            }
+            Action::RollbackService(id, _) => return needs_root(known(*id), None),
             Action::UpdateNode(update) => {
                 let is_same =
                     |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
@@ -214,6 +212,8 @@ impl State {
             | Action::Update(..)
             | Action::RemoveService(_)
             | Action::ChangeTasks(_)
+            | Action::EndCanary(_)
+            | Action::ReportVolumes(..)
             | Action::ReportTasks(..)
             | Action::WantEpochAfter(_)
             | Action::UseEpoch(_)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use pki::rotation::Generation;
 
 use super::{Stamp, State, no_version, not_found};
+use crate::canary::CanaryResult;
 use crate::cluster::Cluster;
 use crate::command::{
     DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
@@ -180,6 +181,7 @@ impl State {
         stamp.event(class.into(), EventAction::Remove, id, object.name.shared());
         self.values_mut(class).remove(id);
         self.drivers.remove(&id);
+        self.canary_outcomes.remove(&id);
         Ok(Outcome::Done)
     }
 
@@ -276,21 +278,20 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         named_once(values, ids.iter().copied())?;
-        let mut changed = Vec::new();
+        let (mut changed, mut done) = (Vec::new(), Vec::new());
         for id in ids {
             let mut object = Versioned::clone(values.get(id)?);
-            let Some(previous) = object.tags.get(&VersionLabel::previous()) else {
-                return Err(Refusal::NoPrevious { kind: class.into(), name: object.name });
-            };
-            object.activate(previous);
+            let step = self.plan_rollback(class, &object)?;
+            object.activate(step.to);
             #[cfg(debug_assertions)]
             if planted::on(Bug::VersionNumberUsedAgain) {
-                object.next = previous.saturating_add(1);
+                object.next = step.to.saturating_add(1);
             }
             changed.push(object);
+            done.push(step);
         }
         self.put(stamp, class, changed);
-        Ok(Outcome::Done)
+        Ok(Outcome::RolledBack(done))
     }
 
     pub(super) fn destroy_version(
@@ -348,14 +349,28 @@ impl State {
 
     /// Puts changed objects in place of what they were.
     fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
+        self.put_with(stamp, class, changed, &CanaryResult::Aborted);
+    }
+
+    /// Stores changed objects. `canary` is the result of any canary that this takes back.
+    pub(super) fn put_with(
+        &mut self,
+        stamp: &mut Stamp,
+        class: Class,
+        changed: Vec<Versioned>,
+        canary: &CanaryResult,
+    ) {
         self.delivery_index = stamp.index;
         for mut object in changed {
-            if let Some(before) = self.values(class).table.get(object.id) {
-                object.note_moves(before, stamp.index);
-            }
+            let before = self.values(class).table.get(object.id).cloned();
+            let changes = before.and_then(|before| {
+                object.note_moves(&before, stamp.index);
+                self.note_canary_end(stamp, (&before, &object), canary)
+            });
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
-            stamp.event(class.into(), EventAction::Update, object.id, object.name.shared());
+            let named = (object.id, object.name.shared());
+            stamp.event_of(class.into(), EventAction::Update, named, changes);
             self.values_mut(class).insert(object);
         }
     }

@@ -30,6 +30,7 @@ mod rights;
 mod roots;
 mod services;
 mod tokens;
+mod volumes;
 
 pub(crate) fn entropy(n: u8) -> [u8; ENTROPY_BYTES] {
     [n; ENTROPY_BYTES]
@@ -298,10 +299,8 @@ fn a_rotation_makes_the_next_version_current_and_a_rollback_moves_the_labels_bac
     let rotated = [("current".to_owned(), 2), ("previous".to_owned(), 1)];
     assert_eq!(tags(&state, 5), rotated);
     let back = Action::Rollback(Class::Secret, vec![id(5)]);
-    assert_eq!(state.run(4, at(40, back.clone())), Outcome::Done);
+    assert!(matches!(state.run(4, at(40, back)), Outcome::RolledBack(_)));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("previous".to_owned(), 2)]);
-    state.run(5, at(50, back));
-    assert_eq!(tags(&state, 5), rotated, "going back twice is where it began");
     assert_eq!(numbers(&state, 5), [1, 2]);
 }
 

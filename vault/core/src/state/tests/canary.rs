@@ -2,14 +2,16 @@
 
 use super::held::{held, node, service, task, with_tasks};
 use super::*;
-use crate::canary::{Decision, Verdict, Watched, decide};
+use crate::canary::{CanaryResult, Decision};
+use crate::command::RolledBack;
+use crate::rollout::{Watched, decide};
 
 fn moment(ns: u64) -> Timestamp {
     Timestamp::from_nanos(ns)
 }
 
 /// The first task of each service tries version 2, from nanosecond 100 on.
-fn trying() -> State {
+pub(super) fn trying() -> State {
     let mut state = with_tasks();
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 2) };
     assert_eq!(
@@ -19,7 +21,7 @@ fn trying() -> State {
     state
 }
 
-fn report(state: &mut State, n: u8, how: TaskState, version: u32) {
+pub(super) fn report(state: &mut State, n: u8, how: TaskState, version: u32) {
     let status = TaskStatus {
         state: how,
         at: moment(101),
@@ -37,9 +39,15 @@ fn versions(state: &State) -> Vec<(u8, Option<u32>)> {
     [30, 31, 32].map(|n| (n, assignments[&task(n)].versions.first().copied().flatten())).to_vec()
 }
 
-fn decided(verdict: Verdict, label: VersionLabel) -> Vec<Decision> {
-    let targets = vec![(id(5), VersionRef::Label(label))];
-    vec![Decision { class: Class::Secret, verdict, targets }]
+fn rollback(state: &mut State) -> Outcome {
+    state.run(state.index() + 1, at(120, Action::Rollback(Class::Secret, vec![id(5)])))
+}
+
+/// Applies the decision that is due, and returns the result.
+pub(super) fn end(state: &mut State) -> CanaryResult {
+    let decision = decide(state, moment(102), &mut Watched::default()).remove(0);
+    state.run(state.index() + 1, at(110, Action::EndCanary(Box::new(decision))));
+    state.canary_outcome(id(5)).unwrap().result.clone()
 }
 
 #[test]
@@ -58,9 +66,10 @@ fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
     report(&mut state, 32, TaskState::Running, 2);
     assert_eq!(decide(&state, start), [], "from now on they are watched");
     assert_eq!(decide(&state, moment(end.nanos() - 1)), []);
-    assert_eq!(decide(&state, end), decided(Verdict::Well, VersionLabel::pending()));
-    let Decision { class, targets, .. } = decided(Verdict::Well, VersionLabel::pending()).remove(0);
-    state.run(20, at(110, Action::Activate(class, targets)));
+    let passed = Decision { class: Class::Secret, targets: vec![(id(5), 2)], failure: None };
+    assert_eq!(decide(&state, end), std::slice::from_ref(&passed));
+    state.run(20, at(110, Action::EndCanary(Box::new(passed))));
+    assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Passed);
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
     assert_eq!(decide(&state, end), []);
     assert_eq!(state.canaries(Class::Secret).count(), 0);
@@ -71,13 +80,9 @@ fn if_one_of_them_fails_all_go_back_and_the_version_stays_until_nobody_can_have_
     let mut state = trying();
     report(&mut state, 30, TaskState::Running, 2);
     report(&mut state, 32, TaskState::Failed, 2);
-    assert_eq!(
-        decide(&state, moment(102), &mut Watched::default()),
-        decided(Verdict::Failed, VersionLabel::current())
-    );
-    let Decision { class, targets, .. } =
-        decide(&state, moment(102), &mut Watched::default()).remove(0);
-    state.run(20, at(110, Action::Activate(class, targets)));
+    let CanaryResult::Failed(failure) = end(&mut state) else { panic!("it did not fail") };
+    assert!(failure.reason.starts_with("task api.1 on "), "{failure:?}");
+    assert_eq!(state.delivery_troubles(moment(110)).failed_canaries.len(), 1);
     assert_eq!(versions(&state)[..2], [(30, Some(1)), (31, Some(1))]);
     let secret = state.secrets().get(id(5)).unwrap();
     assert_eq!((secret.current(), secret.pending().unwrap().number, secret.canary), (1, 2, 0));
@@ -90,4 +95,45 @@ fn if_one_of_them_fails_all_go_back_and_the_version_stays_until_nobody_can_have_
     report(&mut state, 30, TaskState::Running, 1);
     report(&mut state, 31, TaskState::Running, 1);
     assert_eq!(state.run(30, destroy()), Outcome::Done);
+    assert_eq!(state.delivery_troubles(moment(110)).failed_canaries, []);
+}
+
+/// Version 2 is current, version 1 is previous, and a canary tries version 3.
+fn trying_a_third() -> State {
+    let mut state = with_tasks();
+    state.run(5, at(90, rotate(vec![new_version(5, 2)])));
+    let version = NewVersion { activate: false, canary: 1, ..new_version(5, 3) };
+    state.run(6, at(100, rotate(vec![version])));
+    state
+}
+
+#[test]
+fn a_rollback_during_a_canary_aborts_it() {
+    let mut state = trying_a_third();
+    let aborted = RolledBack { id: id(5), from: 3, to: 2, was_canary: true };
+    assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![aborted]));
+    assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
+    assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Aborted);
+    let late = Decision { class: Class::Secret, targets: vec![(id(5), 3)], failure: None };
+    state.run(20, at(130, Action::EndCanary(Box::new(late))));
+    assert_eq!(state.secrets().get(id(5)).unwrap().current(), 2, "a late verdict is ignored");
+}
+
+#[test]
+fn a_rollback_after_a_failed_canary_is_refused() {
+    let mut state = trying_a_third();
+    report(&mut state, 32, TaskState::Failed, 3);
+    end(&mut state);
+    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("it went back to 1") };
+    assert!(refusal.to_string().contains("version 3 was already rolled back"), "{refusal}");
+}
+
+#[test]
+fn a_second_rollback_does_not_roll_forward() {
+    let mut state = with_tasks();
+    state.run(5, at(90, rotate(vec![new_version(5, 2)])));
+    let back = RolledBack { id: id(5), from: 2, to: 1, was_canary: false };
+    assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![back]));
+    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("it went forward") };
+    assert!(refusal.to_string().ends_with("@2"), "{refusal}");
 }

@@ -1,0 +1,49 @@
+//! Warnings about workers that are down, and rotations that did not arrive.
+
+use super::{Warning, first_of, warning};
+use crate::state::DeliveryTroubles;
+use crate::versioned::Class;
+
+/// The most names in one warning.
+const NAMES_SHOWN: usize = 10;
+
+/// None is urgent: the managers work, and a broken program must not hide it when they stop.
+pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
+    if !troubles.down_workers.is_empty() {
+        let named = first_of(&troubles.down_workers, NAMES_SHOWN);
+        all.push(warning(
+            false,
+            format!("these workers are down and get no rotations: {named}"),
+            "start cofferd there; if a node is gone for good: coffer node rm NODE",
+        ));
+    }
+    if let Some((class, first)) = troubles.lagging.first() {
+        all.push(warning(
+            false,
+            format!("old versions are still in use: {}", objects(&troubles.lagging)),
+            format!("see who holds them, and why: coffer {class} versions {first}"),
+        ));
+    }
+    if let Some((class, first)) = troubles.failed_canaries.first() {
+        all.push(warning(
+            false,
+            format!("the last canary failed: {}", objects(&troubles.failed_canaries)),
+            format!("see why: coffer {class} inspect --pretty {first}; then rotate again, or destroy that version"),
+        ));
+    }
+    if let Some(first) = troubles.failed_restarts.first() {
+        let named = first_of(&troubles.failed_restarts, NAMES_SHOWN);
+        all.push(warning(
+            false,
+            format!("restarts after a rotation stopped at a failure, for these volumes: {named}"),
+            format!(
+                "see which: coffer volume ps {first}; then start it again, or roll the secret back"
+            ),
+        ));
+    }
+}
+
+fn objects(all: &[(Class, String)]) -> String {
+    let names: Vec<String> = all.iter().map(|(class, name)| format!("{class} {name}")).collect();
+    first_of(&names, NAMES_SHOWN)
+}

@@ -1,0 +1,94 @@
+//! Ends canaries, remembers their outcomes, and rolls objects back.
+
+use std::sync::Arc;
+
+use super::{Stamp, State};
+use crate::canary::{CanaryOutcome, CanaryResult, Decision};
+use crate::command::{Outcome, Refusal, RolledBack};
+use crate::event::Change;
+use crate::id::ObjectId;
+use crate::versioned::{Class, VersionLabel, Versioned};
+
+impl State {
+    /// Returns the outcome of an object's last canary.
+    pub fn canary_outcome(&self, id: ObjectId) -> Option<&CanaryOutcome> {
+        self.canary_outcomes.get(&id).map(AsRef::as_ref)
+    }
+
+    /// Returns the outcomes of all objects' last canaries.
+    pub fn canary_outcomes(&self) -> impl Iterator<Item = (ObjectId, &CanaryOutcome)> {
+        self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
+    }
+
+    /// Returns the last canary if it tried the newest version, and that version was taken back.
+    pub(super) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
+        self.canary_outcome(object.id).filter(|last| {
+            last.result != CanaryResult::Passed
+                && last.version.saturating_add(1) == object.next
+                && object.current() < last.version
+        })
+    }
+
+    /// Applies the leader's decision, unless an operator has ended one of the canaries meanwhile.
+    pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
+        let Decision { class, targets, failure } = decision;
+        let end = |(id, version): (ObjectId, u32)| {
+            let object = self.of_class(class).get(id).filter(|one| one.tried() == Some(version))?;
+            let mut object = Versioned::clone(object);
+            object.activate(if failure.is_some() { object.current() } else { version });
+            Some(object)
+        };
+        if let Some(changed) = targets.into_iter().map(end).collect() {
+            let result = failure.map_or(CanaryResult::Passed, CanaryResult::Failed);
+            self.put_with(stamp, class, changed, &result);
+        }
+        Outcome::Done
+    }
+
+    /// Records the outcome if a change ends a canary, and returns it for the event. `otherwise` is
+    /// the result unless the tried version has become current.
+    pub(super) fn note_canary_end(
+        &mut self,
+        stamp: &Stamp,
+        (before, after): (&Versioned, &Versioned),
+        otherwise: &CanaryResult,
+    ) -> Option<Arc<[Change]>> {
+        let version = before.tried().filter(|version| after.tried() != Some(*version))?;
+        let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
+        let (started_at, result) = (before.version(version)?.created_at, result.clone());
+        let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
+        let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
+        self.canary_outcomes.insert(after.id, Arc::new(outcome));
+        Some([Change { what: Change::CANARY, old, new }].into())
+    }
+
+    /// Decides what a rollback does: it aborts a canary, or returns to the previous version.
+    ///
+    /// It is refused where the operator most likely means something that has already happened.
+    pub(super) fn plan_rollback(
+        &self,
+        class: Class,
+        object: &Versioned,
+    ) -> Result<RolledBack, Refusal> {
+        let (id, current, name) = (object.id, object.current(), object.name.clone());
+        if let Some(from) = object.tried() {
+            return Ok(RolledBack { id, from, to: current, was_canary: true });
+        }
+        let Some(to) = object.tags.get(&VersionLabel::previous()) else {
+            return Err(Refusal::NoPrevious { kind: class.into(), name });
+        };
+        let why = match self.reverted_canary(object) {
+            Some(CanaryOutcome { version, .. }) if to < current => format!(
+                "in use again: the canary of version {version} was already rolled back. To go further back: coffer {class} activate {name}@{to}"
+            ),
+            Some(CanaryOutcome { version, .. }) => {
+                format!("in use again: the canary of version {version} was already rolled back")
+            }
+            None if to > current => format!(
+                "the result of a rollback, and another one would bring the newer version {to} back. If you mean that: coffer {class} activate {name}@{to}"
+            ),
+            None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
+        };
+        Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, why })
+    }
+}

@@ -1,0 +1,283 @@
+//! Lists every task, container and unit that holds a version, and finds the ones that lag.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::State;
+use crate::canary::CanaryResult;
+use crate::id::{NodeId, ObjectId};
+use crate::limits::LAG_WARN_SECS;
+use crate::node::{NodeStatus, Role};
+use crate::service::{Delivery, Follow, Grant, Service};
+use crate::task::{Held, Task};
+use crate::time::Timestamp;
+use crate::versioned::{Class, VersionLabel, VersionRef, Versioned};
+use crate::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
+
+/// One holder of one version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holding {
+    pub version: u32,
+    pub kind: HolderKind,
+    /// The name of the service or volume.
+    pub service: String,
+    /// The name of the task (`web.1`), container or unit.
+    pub name: String,
+    pub node: NodeId,
+    /// Set if it should have another version by now.
+    pub lag: Option<Lag>,
+}
+
+/// The reason why a holder does not have the version that it should.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Lag {
+    Delivering,
+    /// A volume has the new version, but a container may have started with the old one.
+    Unconfirmed,
+    NodeDown,
+    /// Its service asked for no updates.
+    Pinned,
+    /// It did not opt in to restarts.
+    NeedsRestart,
+    AwaitsRestart,
+    RestartFailed(String),
+}
+
+/// The facts about nodes and rotations that `status` warns of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeliveryTroubles {
+    pub down_workers: Vec<String>,
+    /// Objects with holders that should have another version by now.
+    pub lagging: Vec<(Class, String)>,
+    pub failed_canaries: Vec<(Class, String)>,
+    /// Volumes whose rolling restart stopped.
+    pub failed_restarts: Vec<String>,
+}
+
+impl fmt::Display for Lag {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Delivering => out.write_str("the new version has not reached it yet"),
+            Self::Unconfirmed => out.write_str("its node has not listed its containers since"),
+            Self::NodeDown => out.write_str("its node is down"),
+            Self::Pinned => out.write_str("it is pinned until its service is updated"),
+            Self::NeedsRestart => out.write_str("it keeps this version until you restart it"),
+            Self::AwaitsRestart => out.write_str("it is waiting for its restart"),
+            Self::RestartFailed(reason) => write!(out, "restarts have stopped: {reason}"),
+        }
+    }
+}
+
+impl Service {
+    /// Returns whether a holder that belongs to this service may have this version by design.
+    pub(super) fn expects(&self, object: &Versioned, version: u32) -> bool {
+        let current = VersionRef::Label(VersionLabel::current());
+        let mut grants = self.spec.task.grants.iter().filter(|grant| grant.object == object.id);
+        grants.any(|grant| {
+            object.resolve(&grant.version).is_some_and(|one| one.number == version)
+                || grant.version == current && object.tried() == Some(version)
+        })
+    }
+}
+
+/// Returns whether a version is outdated for a holder whose service may be gone.
+fn is_outdated(service: Option<&Service>, object: &Versioned, version: u32) -> bool {
+    version != object.current() && !service.is_some_and(|one| one.expects(object, version))
+}
+
+fn versions_of(held: &[Held], object: ObjectId) -> impl Iterator<Item = u32> {
+    held.iter().filter(move |held| held.object == object).map(|held| held.version)
+}
+
+impl State {
+    /// Returns the secret or config with this ID.
+    pub fn any_value(&self, id: ObjectId) -> Option<&Versioned> {
+        self.secrets().get(id).or_else(|| self.configs().get(id)).map(AsRef::as_ref)
+    }
+
+    /// Returns all holders of an object, as their nodes last reported them.
+    pub fn holdings(&self, object: &Versioned) -> Vec<Holding> {
+        let services = self.services_holding(object.id).into_iter();
+        let tasks = services.flat_map(|service| self.tasks.of_service(service));
+        let of_tasks = tasks.flat_map(|task| {
+            versions_of(&task.held, object.id)
+                .map(|version| self.task_holding(task, object, version))
+        });
+        of_tasks.chain(self.consumer_holdings(object)).collect()
+    }
+
+    fn task_holding(&self, task: &Task, object: &Versioned, version: u32) -> Holding {
+        let service = self.services.get(task.service.object()).map(AsRef::as_ref);
+        let is_pinned = self.task_spec(task).is_some_and(|spec| spec.follow == Follow::Pinned);
+        let lag = is_outdated(service, object, version).then(|| match self.is_ready(task.node) {
+            false => Lag::NodeDown,
+            true if is_pinned => Lag::Pinned,
+            true => Lag::Delivering,
+        });
+        let is_volume = service.is_some_and(|service| service.spec.is_volume());
+        let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
+        let service = self.holder_name(task.service);
+        let reported = self.volume_report(task.node).and_then(|report| report.volume(&service));
+        let is_stale =
+            reported.is_some_and(|one| one.predates(Held { object: object.id, version }));
+        let lag = lag.or_else(|| is_stale.then_some(Lag::Unconfirmed));
+        Holding { version, kind, name: task.name(&service), service, node: task.node, lag }
+    }
+
+    /// Returns the containers and units that hold a version of an object.
+    pub fn consumer_holdings(&self, object: &Versioned) -> Vec<Holding> {
+        let mut holdings = Vec::new();
+        for (node, one, consumer) in self.consumers_holding(object.id) {
+            let service = self.service_named(&one.volume);
+            holdings.extend(versions_of(&consumer.held, object.id).map(|version| Holding {
+                version,
+                kind: consumer.kind,
+                service: one.volume.clone(),
+                name: consumer.name.clone(),
+                node,
+                lag: is_outdated(service, object, version).then(|| self.lag(node, one, consumer)),
+            }));
+        }
+        holdings
+    }
+
+    fn consumers_holding(
+        &self,
+        object: ObjectId,
+    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
+        self.volume_reports.holding(object).flat_map(|(node, report)| {
+            let uses = report.volumes.iter();
+            uses.flat_map(move |one| one.consumers.iter().map(move |its| (node, one, its)))
+        })
+    }
+
+    /// Returns the versions of an object that containers and units hold.
+    pub(super) fn consumed_versions(&self, object: ObjectId) -> impl Iterator<Item = u32> {
+        self.consumers_holding(object).flat_map(move |(.., one)| versions_of(&one.held, object))
+    }
+
+    fn lag(&self, node: NodeId, one: &VolumeUse, consumer: &Consumer) -> Lag {
+        match (consumer.kind, consumer.on_rotation) {
+            _ if !self.is_ready(node) => Lag::NodeDown,
+            (_, OnRotation::Restart) => {
+                self.restart_failure(&one.volume).map_or(Lag::AwaitsRestart, Lag::RestartFailed)
+            }
+            (HolderKind::Unit, _) => Lag::NeedsRestart,
+            _ => Lag::Delivering,
+        }
+    }
+
+    /// Describes the failure that stopped the restarts of a volume's consumers, if one did.
+    pub fn restart_failure(&self, volume: &str) -> Option<String> {
+        self.volume_uses(volume).find_map(|(node, one)| match &one.restart {
+            Restart::Failed(reason) if self.shows_newest(one) => {
+                Some(format!("on {}, {reason}", self.node_name(node)))
+            }
+            Restart::Failed(_) | Restart::Idle | Restart::Wanted | Restart::Granted => None,
+        })
+    }
+
+    /// Returns the services that are granted an object.
+    pub fn readers_of(&self, object: ObjectId) -> impl Iterator<Item = &Service> {
+        self.services_granted(object).map(AsRef::as_ref)
+    }
+
+    /// Explains for each of these nodes, if necessary, why its tasks or the consumers of the
+    /// volumes that matter may be unknown.
+    pub fn holder_blind_spots(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        matters: impl Fn(&VolumeUse) -> bool,
+    ) -> Vec<String> {
+        let explain = |node| {
+            let name = self.node_name(node);
+            if !self.is_ready(node) {
+                return Some(format!("{name} is down: its holders are as it last reported them"));
+            }
+            let reason = self.volume_report(node)?.blind_spot_for(&matters)?;
+            Some(format!("holders on {name} may be missing: {reason}"))
+        };
+        nodes.into_iter().filter_map(explain).collect()
+    }
+
+    /// Explains which of a service's reads of an object leave no record at present.
+    pub fn audit_blind_spots(&self, service: &Service, object: ObjectId) -> BTreeSet<String> {
+        let (name, is_volume) = (&service.spec.name, service.spec.is_volume());
+        let explain = |node| {
+            let host = self.node_name(node);
+            let report = self.volume_report(node);
+            let reason = if is_volume {
+                report.filter(|report| report.volumes_unaudited)?;
+                format!("{host} cannot use fanotify")
+            } else if service.spec.task.delivery == Delivery::Memory {
+                "it uses --isolation memory".to_owned()
+            } else if self.node(node)?.engine.is_some() {
+                format!("{host} is a Docker Engine")
+            } else {
+                report.filter(|report| report.tasks_unaudited)?;
+                format!("{host} does not use FUSE")
+            };
+            let kind = if is_volume { "volume" } else { "service" };
+            Some(format!("opens by {kind} {name} are not recorded: {reason}"))
+        };
+        let copy = |grant: &Grant| {
+            if grant.object == object {
+                grant.variable.as_ref()?;
+                return Some(format!("{name} has it in a variable, whose use is not recorded"));
+            }
+            self.any_value(grant.object).filter(|other| other.is_template)?;
+            Some(format!("{name} may read it through the template {}", grant.name))
+        };
+        let copies = service.spec.task.grants.iter().filter_map(copy);
+        self.nodes_running(service).into_iter().filter_map(explain).chain(copies).collect()
+    }
+
+    /// Collects what `status` should say about nodes and rotations.
+    pub fn delivery_troubles(&self, now: Timestamp) -> DeliveryTroubles {
+        let down =
+            self.nodes().filter(|one| one.role == Role::Worker && one.status == NodeStatus::Down);
+        let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
+        let failed = uses.filter(|one| matches!(one.restart, Restart::Failed(_)));
+        let failed: BTreeSet<&String> = failed.map(|one| &one.volume).collect();
+        let failed = failed.into_iter().filter(|name| self.restart_failure(name).is_some());
+        let mut troubles = DeliveryTroubles {
+            down_workers: down.map(|node| node.hostname.clone()).collect(),
+            failed_restarts: failed.cloned().collect(),
+            ..DeliveryTroubles::default()
+        };
+        let of_consumers = self.volume_reports().flat_map(|(_, report)| report.held());
+        let held = self.tasks.iter().flat_map(|task| &task.held).chain(of_consumers);
+        let old = held.filter(|held| {
+            self.any_value(held.object).is_some_and(|one| one.current() != held.version)
+        });
+        for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
+            if self.has_lasting_lag(object, now) {
+                troubles.lagging.push((class, object.name.to_string()));
+            }
+        }
+        for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
+            let outcome =
+                self.reverted_canary(object).filter(|one| object.version(one.version).is_some());
+            if outcome.is_some_and(|one| matches!(one.result, CanaryResult::Failed(_))) {
+                troubles.failed_canaries.push((class, object.name.to_string()));
+            }
+        }
+        troubles
+    }
+
+    fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Versioned)> {
+        ids.into_iter().filter_map(|id| {
+            let of = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
+            of(Class::Secret).or_else(|| of(Class::Config))
+        })
+    }
+
+    fn has_lasting_lag(&self, object: &Versioned, now: Timestamp) -> bool {
+        let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
+        self.holdings(object).into_iter().filter_map(|one| one.lag).any(|lag| match lag {
+            Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_) => true,
+            Lag::Delivering | Lag::Unconfirmed | Lag::AwaitsRestart => is_late,
+            Lag::Pinned => false,
+        })
+    }
+}

@@ -1,0 +1,141 @@
+//! Containers and units as holders, and their turns to restart.
+
+use super::held::{held, service, task};
+use super::nodes::{managers, node_id};
+use super::*;
+use crate::command::NewTask;
+use crate::labels::Labels;
+use crate::node::NodeStatus;
+use crate::state::Lag;
+use crate::volume::{
+    Consumer, HolderKind, OnRotation, Restart, VOLUME_LABEL, VolumeReport, VolumeUse,
+};
+
+fn run(state: &mut State, action: Action) -> Outcome {
+    state.run(state.index() + 1, at(30, action))
+}
+
+/// The volume "shop" has secret 5 on nodes 2 and 3, but not on node 4. Version 2 is current.
+fn rotated() -> State {
+    let mut state = managers(3);
+    run(&mut state, create_secret(5, "a"));
+    let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
+    let spec =
+        ServiceSpec { labels, replicas: 2, ..granting("shop", vec![grant(id(5), "a", "x")]) };
+    run(&mut state, Action::CreateService(service(20), Box::new(spec)));
+    let create = |n: u8| {
+        let (id, service, node) = (task(n), service(20), node_id(n));
+        let slot = u64::from(n) - 1;
+        TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
+    };
+    run(&mut state, Action::ChangeTasks(vec![create(2), create(3)]));
+    run(&mut state, rotate(vec![new_version(5, 2)]));
+    state
+}
+
+/// Reports a unit that holds version 1, and returns whether the node may restart it.
+fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
+    let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Restart);
+    let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
+    let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
+    let volumes = vec![VolumeUse { volume, shown, consumers: vec![unit], restart }];
+    let report = VolumeReport { volumes, ..VolumeReport::default() };
+    run(state, Action::ReportVolumes(node_id(node), Box::new(report)));
+    state.restart_turns(node_id(node)) == ["shop"]
+}
+
+fn lags(state: &State) -> Vec<Option<Lag>> {
+    let holdings = state.consumer_holdings(state.any_value(id(5)).unwrap());
+    holdings.into_iter().map(|one| one.lag).collect()
+}
+
+#[test]
+fn one_node_restarts_at_a_time_and_only_with_the_newest_versions() {
+    let state = &mut rotated();
+    assert!(!report(state, 2, 1, Restart::Wanted));
+    assert!(report(state, 2, 2, Restart::Wanted));
+    assert!(!report(state, 3, 2, Restart::Granted), "a node cannot take the turn itself");
+    assert!(!report(state, 2, 2, Restart::Idle));
+    assert!(report(state, 3, 2, Restart::Wanted));
+}
+
+#[test]
+fn a_dead_node_loses_its_turn_but_still_holds_its_versions() {
+    let state = &mut rotated();
+    assert!(report(state, 3, 2, Restart::Wanted));
+    run(state, Action::ReportNodes(vec![(node_id(3), NodeStatus::Down)]));
+    assert_eq!(lags(state), [Some(Lag::NodeDown)]);
+    assert!(report(state, 2, 2, Restart::Wanted));
+}
+
+#[test]
+fn a_failure_stops_restarts_until_the_next_version() {
+    let state = &mut rotated();
+    report(state, 2, 2, Restart::Failed("it exited".into()));
+    assert!(!report(state, 3, 2, Restart::Wanted));
+    assert!(matches!(lags(state)[..], [Some(Lag::RestartFailed(_)), Some(Lag::RestartFailed(_))]));
+    run(state, rotate(vec![new_version(5, 3)]));
+    assert!(report(state, 3, 3, Restart::Wanted));
+}
+
+#[test]
+fn a_node_cannot_report_a_volume_that_it_never_had() {
+    let state = &mut rotated();
+    report(state, 4, 2, Restart::Failed("forged".into()));
+    assert_eq!(lags(state), []);
+    assert!(report(state, 2, 2, Restart::Wanted));
+}
+
+#[test]
+fn a_volume_with_a_consumer_is_in_use() {
+    let state = &mut rotated();
+    let check = |state: &State| state.require_unused(state.service_named("shop").unwrap());
+    assert_eq!(check(state), Ok(()));
+    report(state, 3, 2, Restart::Idle);
+    assert!(check(state).unwrap_err().to_string().contains("unit shop.service on host-3"));
+}
+
+#[test]
+fn a_volume_lags_until_its_node_has_listed_its_containers() {
+    let state = &mut rotated();
+    let status = TaskStatus {
+        state: TaskState::Running,
+        at: Timestamp::default(),
+        error: String::new(),
+        exit_code: None,
+        container: None,
+    };
+    let running =
+        TaskReport { task: task(2), status, held: Some(vec![held(5, 2)]), seen: state.index() };
+    run(state, Action::ReportTasks(node_id(2), vec![running]));
+    for (shown, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
+        let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
+        let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
+        let report = VolumeReport { volumes, ..VolumeReport::default() };
+        run(state, Action::ReportVolumes(node_id(2), Box::new(report)));
+        assert_eq!(state.holdings(state.any_value(id(5)).unwrap())[0].lag, lag);
+    }
+}
+
+#[test]
+fn a_silent_engine_matters_only_for_what_was_mounted_on_its_node() {
+    let state = &mut rotated();
+    let (volume, shown) = ("shop".to_owned(), vec![held(5, 2)]);
+    let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
+    let report = VolumeReport { volumes, blind_spot: "silent".into(), ..VolumeReport::default() };
+    run(state, Action::ReportVolumes(node_id(2), Box::new(report)));
+    let spots = |n| state.holder_blind_spots([node_id(2)].into(), |one| one.has(id(n)));
+    assert_eq!([spots(5).len(), spots(6).len()], [1, 0]);
+}
+
+#[test]
+fn a_canary_goes_to_a_running_node_with_a_consumer() {
+    let state = &mut rotated();
+    let first = |state: &State| Vec::from_iter(state.first_nodes(service(20), 1));
+    let (least, other) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };
+    assert_eq!(first(state), [node_id(least)]);
+    report(state, other, 2, Restart::Idle);
+    assert_eq!(first(state), [node_id(other)]);
+    run(state, Action::ReportNodes(vec![(node_id(other), NodeStatus::Down)]));
+    assert_eq!(first(state), [node_id(least)]);
+}

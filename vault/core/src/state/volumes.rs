@@ -1,0 +1,167 @@
+//! The nodes' reports of containers and units, and whose turn it is to restart them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use super::State;
+use crate::command::Outcome;
+use crate::id::{NodeId, ObjectId};
+use crate::name::Folded;
+use crate::node::NodeStatus;
+use crate::service::Service;
+use crate::task::Held;
+use crate::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
+
+/// The last report of each node. A node without one has the default report.
+#[derive(Clone, Debug, Default)]
+pub(super) struct VolumeReports {
+    by_node: OrdMap<NodeId, Arc<VolumeReport>>,
+    /// The nodes whose consumers hold a version of each object.
+    holding: OrdSet<(ObjectId, NodeId)>,
+}
+
+impl VolumeReports {
+    pub(super) fn set(&mut self, node: NodeId, report: VolumeReport) {
+        for held in self.by_node.remove(&node).iter().flat_map(|before| before.held()) {
+            self.holding.remove(&(held.object, node));
+        }
+        if report != VolumeReport::default() {
+            self.holding.extend(report.held().map(|held| (held.object, node)));
+            self.by_node.insert(node, Arc::new(report));
+        }
+    }
+
+    /// Returns the reports in which a consumer holds a version of the object.
+    pub(super) fn holding(
+        &self,
+        object: ObjectId,
+    ) -> impl Iterator<Item = (NodeId, &VolumeReport)> {
+        let entries = self.holding.range((object, NodeId::from(ObjectId::LEAST))..);
+        let entries = entries.take_while(move |(id, _)| *id == object);
+        entries.filter_map(|(_, node)| Some((*node, self.by_node.get(node)?.as_ref())))
+    }
+}
+
+impl State {
+    /// Returns the last report of every node that has one.
+    pub fn volume_reports(&self) -> impl Iterator<Item = (NodeId, &VolumeReport)> {
+        self.volume_reports.by_node.iter().map(|(node, report)| (*node, report.as_ref()))
+    }
+
+    /// Returns the last report of one node.
+    pub fn volume_report(&self, node: NodeId) -> Option<&VolumeReport> {
+        self.volume_reports.by_node.get(&node).map(AsRef::as_ref)
+    }
+
+    /// Returns the use of one volume on every node that has consumers of it.
+    pub fn volume_uses(&self, volume: &str) -> impl Iterator<Item = (NodeId, &VolumeUse)> {
+        self.volume_reports().filter_map(|(node, report)| Some((node, report.volume(volume)?)))
+    }
+
+    /// Returns the volumes whose consumers the node may restart now.
+    pub fn restart_turns(&self, node: NodeId) -> Vec<String> {
+        let uses = self.volume_report(node).into_iter().flat_map(|report| &report.volumes);
+        uses.filter(|one| one.restart == Restart::Granted).map(|one| one.volume.clone()).collect()
+    }
+
+    /// Returns the report as it would be stored, or `None` if that changes nothing.
+    ///
+    /// A node may speak only of the volumes and objects of its own tasks, and of those that it has
+    /// reported before. Otherwise it could block other people's restarts and `destroy` commands.
+    pub fn volume_news(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
+        self.node(node)?;
+        let none = VolumeReport::default();
+        let before = self.volume_report(node).unwrap_or(&none);
+        let tasks = || self.tasks.on_node(node);
+        let mut volumes: BTreeSet<_> = tasks().map(|task| self.holder_name(task.service)).collect();
+        volumes.extend(before.volumes.iter().map(|one| one.volume.clone()));
+        let grants = tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
+        let objects = grants.map(|grant| grant.object).chain(before.held().map(|held| held.object));
+        let objects: BTreeSet<_> = objects.collect();
+        let mut report = report.bounded();
+        report.volumes.retain(|one| volumes.remove(&one.volume));
+        for one in &mut report.volumes {
+            for consumer in &mut one.consumers {
+                consumer.held.retain(|held| objects.contains(&held.object));
+            }
+            match one.restart {
+                Restart::Idle | Restart::Failed(_) => {}
+                _ if self.may_restart(node, one) => one.restart = Restart::Granted,
+                Restart::Wanted | Restart::Granted => one.restart = Restart::Wanted,
+            }
+        }
+        (report != *before).then_some(report)
+    }
+
+    pub(super) fn report_volumes(&mut self, node: NodeId, report: VolumeReport) -> Outcome {
+        if let Some(report) = self.volume_news(node, report) {
+            self.volume_reports.set(node, report);
+        }
+        Outcome::Done
+    }
+
+    /// A node gets the turn if it has the newest versions, no running node has the turn, and no
+    /// restart with these versions has failed.
+    fn may_restart(&self, node: NodeId, own: &VolumeUse) -> bool {
+        let blocks = |(other, theirs): (NodeId, &VolumeUse)| match theirs.restart {
+            Restart::Granted => other != node && self.is_ready(other),
+            Restart::Failed(_) => other != node && self.shows_newest(theirs),
+            Restart::Idle | Restart::Wanted => false,
+        };
+        self.shows_newest(own) && !self.volume_uses(&own.volume).any(blocks)
+    }
+
+    /// Returns whether a node's volume shows only versions that its service should have now.
+    pub(super) fn shows_newest(&self, one: &VolumeUse) -> bool {
+        let Some(service) = self.service_named(&one.volume) else { return false };
+        let is_expected = |held: &Held| {
+            let object = self.any_value(held.object);
+            object.is_some_and(|object| service.expects(object, held.version))
+        };
+        one.shown.iter().all(is_expected)
+    }
+
+    pub(super) fn service_named(&self, name: &str) -> Option<&Service> {
+        self.services.by_name(&Folded::of(name)).map(AsRef::as_ref)
+    }
+
+    pub(super) fn is_ready(&self, node: NodeId) -> bool {
+        self.node(node).is_some_and(|node| node.status == NodeStatus::Ready)
+    }
+
+    /// Returns a node's host name, or its ID if it was removed.
+    pub fn node_name(&self, node: NodeId) -> String {
+        self.node(node).map_or_else(|| node.to_string(), |node| node.hostname.clone())
+    }
+
+    /// Returns the nodes on which a service has a task that has not ended.
+    pub fn nodes_running(&self, service: &Service) -> BTreeSet<NodeId> {
+        let tasks = self.tasks.of_service(service.id);
+        tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node).collect()
+    }
+
+    /// Refuses the removal of a volume that has consumers, or may have.
+    pub fn require_unused(&self, service: &Service) -> Result<(), VolumeInUse> {
+        if !service.spec.is_volume() {
+            return Ok(());
+        }
+        let volume = service.spec.name.to_string();
+        let first = |(node, one): (NodeId, &VolumeUse)| {
+            one.consumers.first().map(|first| (node, format!("{} {}", first.kind, first.name)))
+        };
+        if let Some((node, consumer)) = self.volume_uses(&volume).find_map(first) {
+            return Err(VolumeInUse::By {
+                volume: volume.clone(),
+                consumer,
+                node: self.node_name(node),
+            });
+        }
+        let blind = self.nodes_running(service).into_iter().find_map(|node| {
+            let reason = self.volume_report(node)?.blind_spot_for(|one| one.volume == volume)?;
+            Some((self.node_name(node), reason.to_owned()))
+        });
+        blind.map_or(Ok(()), |(node, reason)| Err(VolumeInUse::Unknown { volume, node, reason }))
+    }
+}
