@@ -103,7 +103,11 @@ async fn serve(
     mut stop: watch::Receiver<bool>,
 ) {
     let here = Here { node_id: node_id.to_string(), hostname: crate::os::hostname() };
-    let mut readers = Box::pin(volumes::watch(setup.volumes.clone(), setup.logs.clone()));
+    let mut readers = Box::pin(volumes::watch(
+        setup.volumes.clone(),
+        seats.clone(),
+        setup.delivery.is_in_memory(),
+    ));
     let containers = setup.engine.clone().map(|engine| {
         containers::clear_ways(&setup.run_dir);
         Containers::start(

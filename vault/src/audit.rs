@@ -28,6 +28,7 @@ use vault_core::access::Caller;
 use vault_core::attribution::Note;
 use vault_core::audit::{DAY_SECS, Log, SinkFacts};
 use vault_core::command::Outcome;
+use vault_core::id::ObjectId;
 use vault_core::places::LimitKey;
 
 use crate::os::{counted_as, simulation};
@@ -78,6 +79,8 @@ pub struct Audited {
     /// Set once the record is the log's to keep.
     pub is_logged: AtomicBool,
     pub note: Mutex<Note>,
+    /// The objects that the call asked for, in case it is refused.
+    pub objects: Mutex<Vec<ObjectId>>,
 }
 
 /// The way to the audit. Copies lead to the same one.
@@ -219,7 +222,7 @@ impl Audit {
     /// The code that the audit keeps of an outcome.
     pub fn code_of(outcome: &Outcome) -> u32 {
         match outcome {
-            Outcome::Done | Outcome::Created(_) | Outcome::Rotated(_) => 0,
+            Outcome::Done | Outcome::Created(_) | Outcome::Rotated(_) | Outcome::RolledBack(_) => 0,
             Outcome::Refused(refusal) => {
                 u32::try_from(i32::from(code_of(refusal))).unwrap_or(u32::MAX)
             }

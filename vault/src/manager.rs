@@ -5,6 +5,7 @@ mod access;
 pub(crate) mod admission;
 pub mod audit;
 mod autolock;
+mod changed;
 pub mod client_certificates;
 pub mod clocks;
 pub mod controller_status;
@@ -42,7 +43,7 @@ use pki::rotation::Generation;
 use vault_core::access::Rights;
 use vault_core::attribution::Note;
 use vault_core::cluster::Cluster;
-use vault_core::command::{Action, Actor, Command, Outcome, Refusal};
+use vault_core::command::{Action, Actor, Command, Refusal};
 use vault_core::feature::{self, LevelTooLow};
 use vault_core::growth::NoRoom;
 use vault_core::id::{NodeId, ObjectId};
@@ -56,6 +57,7 @@ use vault_core::template::TemplateError;
 use vault_core::time::Timestamp;
 use vault_core::unlock::UnlockKey;
 use vault_core::versioned::{Class, Version};
+use vault_core::volume::VolumeInUse;
 use vault_memory::{GuardError, Guarded};
 
 use crate::audit::{Audit, Audited, Settings};
@@ -71,6 +73,7 @@ use crate::storage::node::Membership;
 use crate::storage::seal::FileError;
 use crate::storage::watch::Patience;
 use crate::tls::{Dialer, Tls, TlsError};
+pub use changed::Changed;
 use controller_status::Controllers;
 use disk_lock::Locking;
 use growth::UnderWay;
@@ -157,6 +160,8 @@ pub enum CallError {
     Service(#[from] ChangeError),
     #[error(transparent)]
     Spec(#[from] SpecError),
+    #[error(transparent)]
+    VolumeInUse(#[from] VolumeInUse),
 }
 
 /// Who asks, and whether the same request may come twice.
@@ -185,30 +190,6 @@ pub struct Limits {
     pub audit: Settings,
     /// Where what happens is counted.
     pub meters: Arc<Meters>,
-}
-
-/// What a change gave.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Changed {
-    /// The log index of the change.
-    pub index: u64,
-    /// What was made or changed.
-    pub objects: Vec<ObjectId>,
-    /// Of new versions, in the same order.
-    pub numbers: Vec<u32>,
-}
-
-impl Changed {
-    /// By what came of the command at an index.
-    fn of(index: u64, outcome: Outcome) -> Result<Self, CallError> {
-        let (objects, numbers) = match outcome {
-            Outcome::Done => (Vec::new(), Vec::new()),
-            Outcome::Created(objects) => (objects, Vec::new()),
-            Outcome::Rotated(versions) => versions.into_iter().unzip(),
-            Outcome::Refused(refusal) => return Err(refusal.into()),
-        };
-        Ok(Self { index, objects, numbers })
-    }
 }
 
 /// A sealed value that cannot be handed out.

@@ -8,6 +8,7 @@ pub mod disk_space;
 pub mod entropy;
 pub(crate) mod error_chain;
 pub(crate) mod fail_stop;
+pub(crate) mod login_user;
 pub(crate) mod low_priority_runtime;
 pub(crate) mod oom;
 pub(crate) mod poll_limiter;

@@ -25,6 +25,7 @@ pub const LOG_TARGET: &str = "openraft";
 pub use adopt::{IncompleteError, ViewReader, adopt};
 pub use codec::CodecError;
 pub(crate) use codec::audit::{report_from as audit_report_from, report_to as audit_report_to};
+pub(crate) use codec::delivery::{decode_volume_report, encode_volume_report};
 pub use consensus::{Consensus, ProposeError, Start};
 pub use deadline::one_call;
 pub use machine::{RestoreError, View};

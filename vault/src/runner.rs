@@ -24,6 +24,7 @@ mod task;
 mod task_parts;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
+pub(crate) use container::VolumeUser;
 pub(crate) use container::{BridgeError, NODE_LABEL, TASK_LABEL, test_of, watch_silence};
 pub use container::{Container, ContainerSpec, Engine, NetworkPool};
 pub use error::{LaunchError, Step};

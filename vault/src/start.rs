@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::agent::pulse;
-use crate::agent::volumes::{self, Volumes, credentials};
+use crate::agent::volumes::{Directories, Volumes, credentials};
 use crate::agent::{self, Delivery, HeldError, Inherited, Means};
 use crate::api;
 use crate::api::remote::{Remote, RemoteError};
@@ -55,8 +55,8 @@ enum StartError {
     RootlessEngine,
     #[error(transparent)]
     Home(#[from] HomeError),
-    #[error("--delivery fuse: this machine has no FUSE that tasks could share: {0}")]
-    NoFuse(String),
+    #[error("--delivery fuse is not available")]
+    NoFuse(#[source] fusefs::NoFuse),
     #[error("the current directory is not known")]
     Path(#[source] io::Error),
     #[error("cannot write down who opens secrets")]
@@ -127,6 +127,9 @@ fn run(args: Args) -> Result<(), StartError> {
         return Err(StartError::NotRoot);
     }
     raise_descriptors();
+    // Linux 5.10 counts the BPF programs of tasks as locked memory, even for root. Without the
+    // right to raise the limit, the start of a task reports the failure.
+    setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).ok();
     if let Err(error) = oom::protect() {
         tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing that needs root with CAP_SYS_RESOURCE");
     }
@@ -194,17 +197,16 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let space = Space::watch(args.state_dir.clone())
         .map_err(|source| StartError::Runtime { what: "watching the disk", source })?;
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };
-    let plugins = args.volumes.then(|| args.plugin_dir.clone());
-    let volumes = volumes_of(&args, is_rootless)?;
+    let (volumes, serves_docker) = volumes_of(&args, is_rootless, &opens)?;
     let config = config(args, space, is_rootless, inheritance, volumes.clone());
     // From here on a word to end is not lost.
     let told_to_end = end_signal()?;
     let daemon = Daemon::start(config, delivery).await?;
     let metrics = metrics.map(|listener| metrics::Serving::start(listener, &daemon));
     let socket = listen(&run_dir)?;
-    let credentials = credentials::serve(&run_dir, volumes.as_ref(), &opens, &supervisor);
-    let volumes = plugins.zip(volumes).map(|(plugins, volumes)| volumes::serve(&plugins, volumes));
-    let volumes = volumes.transpose().map_err(StartError::Volumes)?;
+    let credentials = credentials::serve(&run_dir, volumes.as_ref(), &supervisor);
+    let driver = volumes.as_ref().filter(|_| serves_docker);
+    driver.map_or(Ok(()), Volumes::serve_docker).map_err(StartError::Volumes)?;
     supervisor.serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
@@ -222,7 +224,8 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         // Whoever follows logs or events would never hang up by himself.
         () = drain(drained, &daemon) => Ok(()),
     };
-    drop((volumes, credentials));
+    volumes.as_deref().map(Volumes::stop_serving);
+    drop(credentials);
     if let Some(serving) = metrics {
         serving.stop().await;
     }
@@ -232,22 +235,27 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     served.map_err(StartError::Serve)
 }
 
-/// What tasks of this node read, for those who are none. Only root has that.
-fn volumes_of(args: &Args, is_rootless: bool) -> Result<Option<Arc<Volumes>>, StartError> {
+/// Returns the volumes, which need root, and whether they are to be served to Docker.
+fn volumes_of(
+    args: &Args,
+    is_rootless: bool,
+    opens: &OpenLog,
+) -> Result<(Option<Arc<Volumes>>, bool), StartError> {
     if is_rootless {
-        return if args.volumes { Err(StartError::RootlessVolumes) } else { Ok(None) };
+        return if args.volumes { Err(StartError::RootlessVolumes) } else { Ok((None, false)) };
     }
     let engine = Engine::at(args.docker_host().unwrap_or_else(|| DOCKER_SOCKET.into()));
-    let volumes = Volumes::open(&args.run_dir, &args.state_dir, engine);
-    if args.volumes {
-        return Ok(Some(Arc::new(volumes.map_err(StartError::Volumes)?)));
+    let directories =
+        Directories { run: &args.run_dir, state: &args.state_dir, plugins: &args.plugin_dir };
+    let volumes = Volumes::open(&directories, engine, opens.clone());
+    let volumes = Arc::new(volumes.map_err(StartError::Volumes)?);
+    let serves_docker = args.volumes || volumes.is_enabled();
+    if serves_docker {
+        volumes.observe();
+    } else {
+        volumes.abandon();
     }
-    match volumes {
-        // Nobody would tell them of rotations any more.
-        Ok(volumes) => volumes.clear(),
-        Err(error) => tracing::warn!(%error, "volumes of secrets may be left from before"),
-    }
-    Ok(Some(Arc::new(Volumes::without_engine(&args.run_dir, &args.state_dir))))
+    Ok((Some(volumes), serves_docker))
 }
 
 fn config(
@@ -287,15 +295,18 @@ fn config(
 
 /// The best way to deliver that this kernel has, and a word on what is missing.
 fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery, StartError> {
-    let features = fusefs::features();
-    let missing = features.missing.iter().map(ToString::to_string);
-    if wanted == Some(DeliveryWay::Fuse) && !features.has_shared_fuse() {
-        return Err(StartError::NoFuse(missing.collect::<Vec<_>>().join("; ")));
-    }
-    if wanted != Some(DeliveryWay::Tmpfs) {
-        missing.for_each(|missing| tracing::warn!("{missing}"));
-    }
-    Ok(Delivery::start(&features, wanted == Some(DeliveryWay::Tmpfs), means)?)
+    let has_fuse = match (fusefs::probe(), wanted) {
+        (Ok(()), _) => true,
+        (Err(error), Some(DeliveryWay::Fuse)) => return Err(StartError::NoFuse(error)),
+        (Err(_), Some(DeliveryWay::Tmpfs)) => false,
+        (Err(error), None) => {
+            tracing::warn!(
+                "secrets are files in memory, whose opens are neither checked nor logged: {error}"
+            );
+            false
+        }
+    };
+    Ok(Delivery::start(has_fuse, wanted == Some(DeliveryWay::Tmpfs), means)?)
 }
 
 /// Where metrics are served, if they are to be.

@@ -24,7 +24,7 @@ const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 pub(crate) async fn all(backend: &Backend) -> Result<Vec<Service>, Refused> {
     let (mut services, mut after) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListServicesRequest { limit: PAGE, after };
+        let request = v1::ListServicesRequest { limit: PAGE, after, with_volumes: false };
         let page = ask(calls::services(&backend.calls).list_services(request)).await?;
         for service in page.services {
             services.push(known(service)?);
@@ -155,6 +155,8 @@ pub(crate) async fn update(
 
 pub(crate) async fn remove(backend: &Backend, reference: &str) -> Answer {
     let reference = find(backend, reference).await?.id;
-    ask(calls::services(&backend.calls).remove(v1::RemoveServiceRequest { reference })).await?;
+    ask(calls::services(&backend.calls)
+        .remove(v1::RemoveServiceRequest { reference, force: false }))
+    .await?;
     done(StatusCode::OK)
 }

@@ -71,6 +71,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
         autolock: given.flag("AutoLockManagers")? || encryption.flag("AutoLockManagers")?,
         listen_addr: given.text("ListenAddr")?,
         only_ask: false,
+        volumes: false,
         settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
@@ -93,6 +94,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> Answer {
             advertise_addr: given.text("AdvertiseAddr")?,
             availability: nodes::availability_from(&given.text("Availability")?)?.into(),
             listen_addr: given.text("ListenAddr")?,
+            volumes: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
         match ask_to_its_end(async move { swarm.join(request).await }).await {

@@ -16,10 +16,12 @@ use vault_core::labels::Labels;
 use vault_core::task::TaskState;
 use vault_core::time::Timestamp;
 use vault_core::versioned::Class;
+use vault_core::volume::VolumeReport;
 use vault_memory::Guarded;
 
 use super::Value;
 use crate::client::wire::{nanos_of, port_to};
+use crate::raft::encode_volume_report;
 use service_spec::message::task_of_bytes;
 
 /// One part of what a manager says. `None`: it is over.
@@ -133,8 +135,22 @@ impl Reporter {
     pub(crate) async fn report(&mut self, reports: &[TaskReport]) -> Result<(), Status> {
         let updates = reports.iter().map(update_to).collect();
         let session_id = self.session_id.clone();
-        let request = swarmkit::UpdateTaskStatusRequest { session_id, updates };
+        let request =
+            swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None };
         self.client.update_task_status(request).await.map(drop)
+    }
+
+    /// Returns the volumes whose consumers this node may restart now.
+    pub(crate) async fn report_volumes(
+        &mut self,
+        report: &VolumeReport,
+    ) -> Result<Vec<String>, Status> {
+        let request = swarmkit::UpdateTaskStatusRequest {
+            session_id: self.session_id.clone(),
+            updates: Vec::new(),
+            coffer_volumes: Some(encode_volume_report(report)),
+        };
+        Ok(self.client.update_task_status(request).await?.into_inner().coffer_restart_turns)
     }
 }
 

@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use fusefs::ram::RamFiles;
-use fusefs::{
-    Alone, Features, File, FileSystem, Inside, Options, PublishError, StartError, SubtreeId,
-};
+use fusefs::{Alone, File, FileSystem, Inside, Options, PublishError, StartError, SubtreeId};
 use vault_core::id::{ServiceId, TaskId};
 use vault_core::service::Delivery as Wanted;
 
@@ -127,17 +125,17 @@ pub(super) struct OwnFileSystem {
 impl Delivery {
     /// Starts the best way that this kernel has, or files in memory if only they are wanted. A supervisor is left what the next
     /// daemon needs.
-    pub fn start(
-        features: &Features,
-        is_in_memory: bool,
-        means: Means,
-    ) -> Result<Self, StartError> {
-        let has_fuse = features.has_shared_fuse();
+    pub fn start(has_fuse: bool, is_in_memory: bool, means: Means) -> Result<Self, StartError> {
         let mut shared = None;
         if has_fuse && !is_in_memory {
             let key = entropy::random();
             let system = FileSystem::start(options(key, None, &means))?;
             leave(&means.supervisor, &system, &key).map_err(StartError::Device)?;
+            if !system.resends() {
+                tracing::info!(
+                    "this kernel cannot resend FUSE requests: a call that a task has in progress when cofferd restarts fails once, with ECONNABORTED"
+                );
+            }
             shared = Some(Arc::new(system));
         }
         Ok(Self { shared, has_fuse, means })
@@ -156,6 +154,16 @@ impl Delivery {
     /// In one word, for the log.
     pub fn name(&self) -> &'static str {
         if self.shared.is_some() { "fuse" } else { "memory" }
+    }
+
+    /// Returns whether tasks get files in memory unless they ask for something else.
+    pub(super) fn is_in_memory(&self) -> bool {
+        self.shared.is_none()
+    }
+
+    /// Returns the log of opens.
+    pub(super) fn opens(&self) -> &OpenLog {
+        &self.means.opens
     }
 
     /// Whether somebody ended the shared file system: no task reads anything from it any more.
@@ -232,7 +240,7 @@ pub(super) fn options(key: [u8; 16], alone: Option<Alone>, means: &Means) -> Opt
 /// Leaves the file system with the supervisor: its way to free readers comes last.
 fn leave(supervisor: &SupervisorClient, system: &FileSystem, key: &[u8; 16]) -> io::Result<()> {
     let note = [&key[..], &system.offered().to_le_bytes()].concat();
-    let files = [Some(system.device()), Some(system.root()), system.valve()];
+    let files = [Some(system.device()), Some(system.root()), system.namespace(), system.valve()];
     let files: Vec<_> = files.into_iter().flatten().collect();
     supervisor.keep(FILES, &note, &files)
 }

@@ -10,10 +10,11 @@ use vault_core::command::{Action, TaskReport};
 use vault_core::id::{NodeId, TaskId};
 use vault_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
 use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use vault_core::volume::VolumeReport;
 
 use super::work::{self, Work};
 use super::worker::Worker;
-use crate::manager::Manager;
+use crate::manager::{CallError, Manager};
 use crate::os::clock;
 
 /// Between two tries while there is no leader.
@@ -85,6 +86,24 @@ impl Seat {
                 view.state.tasks().get(task).is_some_and(|task| task.node == manager.node_id())
             }
             Self::Worker(worker) => worker.assigned().has(task),
+        }
+    }
+
+    /// Reports this node's containers and units. Returns the volumes whose turn it is to restart.
+    pub(super) async fn report_volumes(
+        &self,
+        report: &VolumeReport,
+    ) -> Result<Vec<String>, String> {
+        match self {
+            Self::Manager(manager) => {
+                let (node, text) = (manager.node_id(), |error: CallError| error.to_string());
+                let news = manager.volume_news(node, report.clone()).await.map_err(text)?;
+                manager.restart_turns(node, news).await.map_err(text)
+            }
+            Self::Worker(worker) => {
+                let mut reporter = worker.assigned().reporter().ok_or("there is no session")?;
+                reporter.report_volumes(report).await.map_err(|status| status.message().to_owned())
+            }
         }
     }
 

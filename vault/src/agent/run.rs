@@ -24,6 +24,7 @@ use super::reports::Reports;
 use super::run_error::RunError;
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::TaskVersions;
+use super::volumes::Source;
 use super::work::{Values, Work};
 use crate::runner::output::Stream;
 use crate::runner::{RunningTask, StopHandle, TaskExit, Ties};
@@ -132,6 +133,7 @@ impl Job {
         let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
         let Some(mut begun) = begun else { return };
         self.reports.name_container(begun.container.take());
+        self.note_unaudited(&begun.delivered, &versions);
         if let Some(health) = begun.own_health.take() {
             // As if the service had said it: the next daemon is to know, too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
@@ -283,6 +285,7 @@ impl Job {
         delivered.take();
         *versions = record.versions;
         let running = RunningTask::go_on(&ties, record.init_pid).map_err(RunError::Admit)?;
+        self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
         tracing::info!(task = %self.task, "the task continues under this daemon");
         Ok(Begun { delivered, running, ties: Some(ties), own_health: None, container: None })
     }
@@ -357,9 +360,23 @@ impl Job {
             file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
             file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
         }
-        volumes.tell(&facts.service_name, self.task, secrets);
-        if facts.labels.as_map().contains_key(VOLUME_LABEL) {
-            volumes.keeps(&facts.service_name, self.task, versions.in_words());
+        let source = Source { task: self.task, service: facts.service, files: secrets };
+        volumes.tell(&facts.service_name, source);
+    }
+
+    /// Records that a task was given versions as files in memory, whose opens cannot be seen.
+    fn note_unaudited(&self, delivered: &DeliveredFiles, versions: &TaskVersions) {
+        if SavedBackend::of(&delivered.secrets) == SavedBackend::Memory {
+            self.note_gap(versions, "it was delivered as a file in memory");
+        }
+    }
+
+    /// Records that opens of the task's versions may be missing from the audit.
+    fn note_gap(&self, versions: &TaskVersions, reason: &str) {
+        // The task of a volume reads nothing itself.
+        let reads = |facts: &&Arc<Facts>| !facts.labels.as_map().contains_key(VOLUME_LABEL);
+        if let Some(facts) = self.facts.as_ref().filter(reads) {
+            self.setup.delivery.opens().gaps((self.task, facts.service), &versions.held(), reason);
         }
     }
 
@@ -396,6 +413,7 @@ impl Job {
         let told = match changed {
             Ok(next) => {
                 *versions = next;
+                self.note_unaudited(delivered, versions);
                 self.tell_volumes(&work.values, versions);
                 tracing::info!(task = %id, "the task's secrets changed");
                 signal

@@ -125,6 +125,7 @@ fn left_of(
     Ok(fusefs::SavedFileSystem {
         device,
         root,
+        namespace: files.next(),
         offered,
         waiters: waiters.cloned().unwrap_or_default(),
     })

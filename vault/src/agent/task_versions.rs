@@ -108,13 +108,6 @@ impl TaskVersions {
         self.values.retain(|key, _| needed.contains(key));
     }
 
-    /// What the task is to read, in words: `db-password@3`.
-    pub(super) fn in_words(&self) -> Vec<String> {
-        let files = self.files.iter().filter(|file| file.grant.is_file());
-        let named = files.filter_map(|file| Some(format!("{}@{}", file.grant.name, file.wanted?)));
-        named.collect()
-    }
-
     /// What the task's files show, each version once.
     pub(super) fn held(&self) -> Vec<Held> {
         let keys = self.files.iter().filter_map(|file| file.key(file.shown));

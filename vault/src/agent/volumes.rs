@@ -4,10 +4,16 @@
 //!
 //! Units of systemd read the same, by a socket: `credentials`.
 
+mod containers;
 pub(crate) mod credentials;
+mod ledger;
+mod observer;
 mod place;
 mod plugin;
-mod readers;
+mod source;
+mod survey;
+mod units;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,20 +21,29 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use fusefs::File;
 use fusefs::ram::RamFiles;
 use parking_lot::Mutex;
+use rustix::fs::Stat;
 use tokio::sync::Notify;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use vault_core::id::TaskId;
 use vault_core::name::ServiceName;
+use vault_core::task::Held;
 
-use crate::runner::Engine;
-pub(crate) use plugin::serve;
-use readers::Keeper;
-pub(crate) use readers::watch;
+use crate::audit::secret_access::{OpenLog, What};
+use crate::os::clock;
+use crate::os::unix_http::LocalError;
+use crate::runner::{Engine, VolumeUser};
+use ledger::Ledger;
+use observer::{Observer, Pending};
+use plugin::Serving;
+pub(crate) use source::Source;
+use source::Volume;
+pub(super) use watch::watch;
 
 /// What engines call the driver.
 const DRIVER: &str = "coffer";
@@ -41,15 +56,30 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// The same where the cluster has given this node no task of the service: one that was just created may be on its way.
 const ABSENT_PATIENCE: Duration = Duration::from_secs(2);
 
+/// The file in the run directory that says which versions containers and units hold.
+const LEDGER: &str = "consumers.json";
+/// The file in the state directory whose presence turns the driver on.
+const ENABLED: &str = "serve-volumes";
+/// Stands in every refusal to mount. The engine keeps that text with the container.
+const UNAVAILABLE: &str = "is not available on this node";
+/// How long a restarted consumer has to stay up before the next one follows.
+const RESTART_SETTLE: Duration = Duration::from_secs(5);
+const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
+const RESTART_CHECK_EVERY: Duration = Duration::from_millis(250);
+
 /// Why a container gets no volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
     #[error("{0:?} is no name of a service, and a volume is called like one")]
     Name(String),
     #[error(
-        "volume {0} has no secrets on this node: create it with `coffer volume create {0}`, or let its constraints admit this node"
+        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or let its constraints admit this node. Compose puts the project's name in front of a volume that has no `name:`"
     )]
     NoTask(String),
+    #[error(
+        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or is still starting the volume (see `coffer status`). Containers with the restart policy always or unless-stopped are started once it is"
+    )]
+    NotYet(String),
     #[error("there is no volume {0} of secrets")]
     NotFound(String),
     #[error("a volume takes no options: what it has, its service says")]
@@ -71,16 +101,24 @@ pub struct Volumes {
     showing: Mutex<()>,
     /// A service has a task here.
     told: Notify,
-    /// Whose containers have them, if any may.
-    engine: Option<Engine>,
-    /// A container came or went, or a volume has something else.
+    engine: Engine,
+    plugin_dir: PathBuf,
+    /// Set while the driver is on.
+    serving: Mutex<Option<(Serving, JoinSet<()>)>>,
+    /// A container came or went, a unit loaded a credential, or a volume has something else.
     changed: Notify,
+    opens: OpenLog,
+    pending: Mutex<Pending>,
+    /// There are pending opens.
+    opened: Notify,
+    /// The file of the ledger, and what was last written to it.
+    ledger_file: Mutex<(PathBuf, Ledger)>,
 }
 
 #[derive(Default)]
 struct Inner {
     /// What tasks of this node read, by their services; the newest task comes last.
-    read: BTreeMap<String, Vec<(TaskId, Vec<File>)>>,
+    read: BTreeMap<String, Vec<Source>>,
     /// Those that a container has had.
     volumes: BTreeMap<String, Volume>,
     /// Services that have no task here any more, and since when.
@@ -89,17 +127,24 @@ struct Inner {
     assigned: Option<BTreeSet<String>>,
     /// Tasks from before their service became strict: what they read until they end is not shown any more.
     refused: BTreeSet<TaskId>,
-    /// Tasks whose logs are to say who reads their volume.
-    keepers: BTreeMap<TaskId, Keeper>,
+    ledger: Ledger,
+    /// How often each unit has loaded a credential.
+    loads_counted: BTreeMap<String, u64>,
+    /// Set when a mount is refused, until the containers have been looked at.
+    has_refused_mount: bool,
+    observer: Option<Observer>,
+}
+
+/// The directories that volumes need.
+pub struct Directories<'a> {
+    pub run: &'a Path,
+    pub state: &'a Path,
+    /// Where the engine looks for plugins.
+    pub plugins: &'a Path,
 }
 
 /// Whether what somebody waits for is there, by the name of its service.
 type IsThere = fn(&Inner, &str) -> bool;
-
-struct Volume {
-    files: RamFiles,
-    is_empty: bool,
-}
 
 impl Inner {
     /// Whether a task of this service reads something.
@@ -116,16 +161,26 @@ impl Inner {
         self.assigned.as_ref().is_some_and(|services| !services.contains(name))
     }
 
+    /// Returns the files of the newest task of a service.
+    fn source(&self, name: &str) -> Option<&Source> {
+        self.read.get(name)?.last()
+    }
+
+    /// Returns the versions that a consumer would get if it started now.
+    fn shown(&self, name: &str) -> Vec<Held> {
+        let mounted = self.ledger.shown.get(name).filter(|_| self.volumes.contains_key(name));
+        let mounted = mounted.map(|shown| shown.now.clone());
+        mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
+    }
+
     /// Shows what the newest task of a service reads.
-    fn show(&mut self, name: &str) {
+    fn show(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
         let newest = self.read.get(name).and_then(|tasks| tasks.last());
-        let Some(((_, files), volume)) = newest.zip(self.volumes.get_mut(name)) else { return };
-        match volume.files.replace(files) {
-            Ok(()) => volume.is_empty = false,
-            Err(error) => {
-                tracing::error!(name, %error, "a volume keeps its current secrets");
-            }
-        }
+        let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
+        volume.fill(source, self.observer.as_ref(), opens)?;
+        let shown = self.ledger.shown.entry(name.to_owned()).or_default();
+        shown.change(source.held(), clock::now().secs());
+        Ok(())
     }
 
     /// Takes its secrets away, also from who has a file of them open.
@@ -137,6 +192,7 @@ impl Inner {
         };
         volume.files.empty();
         volume.is_empty = true;
+        self.ledger.shown.remove(name);
         match volume.files.replace(&[]) {
             Ok(()) => tracing::info!(name, "a volume of secrets is empty: no task reads them here"),
             Err(error) => {
@@ -147,64 +203,164 @@ impl Inner {
 }
 
 impl Volumes {
-    /// With those that a daemon before this one left.
-    pub fn open(run_dir: &Path, state_dir: &Path, engine: Engine) -> io::Result<Self> {
-        let (folder, known) = (run_dir.join(FOLDER), state_dir.join(FOLDER));
-        let mut inner = Inner::default();
+    /// Takes over the volumes that an earlier daemon left. Units of systemd can read at once, and
+    /// Docker after [`Self::serve_docker`].
+    pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
+        let (folder, ledger_path) = (directories.run.join(FOLDER), directories.run.join(LEDGER));
+        let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read which versions the running units hold");
+            Ledger::default()
+        });
+        let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
         for (name, root) in place::left(&folder)? {
-            let resumed = RamFiles::resume(root);
-            match resumed.and_then(|files| Ok(Volume { is_empty: files.is_empty()?, files })) {
+            match RamFiles::resume(root).and_then(Volume::of) {
                 Ok(volume) => drop(inner.volumes.insert(name, volume)),
                 Err(error) => tracing::warn!(name, %error, "a volume's secrets cannot be updated"),
             }
         }
-        let (inner, showing) = (Mutex::new(inner), Mutex::default());
-        let (told, changed) = (Notify::new(), Notify::new());
-        Ok(Self { folder, known, inner, showing, told, engine: Some(engine), changed })
+        Ok(Self {
+            folder,
+            known: directories.state.join(FOLDER),
+            inner: Mutex::new(inner),
+            showing: Mutex::default(),
+            told: Notify::new(),
+            engine,
+            plugin_dir: directories.plugins.to_owned(),
+            serving: Mutex::default(),
+            changed: Notify::new(),
+            opens,
+            pending: Mutex::default(),
+            opened: Notify::new(),
+            ledger_file: Mutex::new((ledger_path, ledger)),
+        })
     }
 
-    /// Without volumes. What tasks read is known all the same: units of systemd read it, too.
-    pub fn without_engine(run_dir: &Path, state_dir: &Path) -> Self {
-        let (folder, known) = (run_dir.join(FOLDER), state_dir.join(FOLDER));
-        let (inner, showing) = (Mutex::default(), Mutex::default());
-        let (told, changed) = (Notify::new(), Notify::new());
-        Self { folder, known, inner, showing, told, engine: None, changed }
+    /// Returns whether `swarm init` or `swarm join` turned the driver on.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.known.with_file_name(ENABLED).exists()
+    }
+
+    /// Turns the driver on, now and after restarts.
+    pub(crate) fn enable(self: &Arc<Self>) -> io::Result<()> {
+        let marker = self.known.with_file_name(ENABLED);
+        fs::File::create(&marker)?.sync_all()?;
+        marker.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())?;
+        self.serve_docker()
+    }
+
+    /// Leaves the driver off from the next start on.
+    pub(crate) fn disable(&self) {
+        fs::remove_file(self.known.with_file_name(ENABLED)).ok();
+    }
+
+    /// Starts to record opens. This has to come before any task feeds a volume.
+    pub(crate) fn observe(self: &Arc<Self>) {
+        let observer = &mut self.inner.lock().observer;
+        if observer.is_none() {
+            let started = Observer::start(Arc::downgrade(self));
+            let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
+            *observer = started.inspect_err(warn).ok();
+        }
+    }
+
+    /// Offers the driver to the engine, until [`Self::stop_serving`].
+    pub(crate) fn serve_docker(self: &Arc<Self>) -> io::Result<()> {
+        self.observe();
+        let mut serving = self.serving.lock();
+        if serving.is_none() {
+            let mut recorder = JoinSet::new();
+            recorder.spawn(observer::record(Arc::clone(self)));
+            *serving = Some((plugin::serve(&self.plugin_dir, Arc::clone(self))?, recorder));
+            self.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn stop_serving(&self) {
+        self.serving.lock().take();
+    }
+
+    fn serves_docker(&self) -> bool {
+        self.serving.lock().is_some()
+    }
+
+    /// Empties the volumes of an earlier daemon for good, since the driver is off now.
+    pub(crate) fn abandon(&self) {
+        let mut inner = self.inner.lock();
+        for name in inner.volumes.keys().cloned().collect::<Vec<_>>() {
+            inner.take(&name);
+        }
+        inner.volumes.clear();
+        inner.ledger.containers.clear();
     }
 
     /// A task reads these files from now on.
-    pub(crate) fn tell(&self, service: &str, task: TaskId, files: Vec<File>) {
+    pub(crate) fn tell(&self, service: &str, source: Source) {
         let mut inner = self.inner.lock();
-        if inner.refused.contains(&task) {
+        if inner.refused.contains(&source.task) {
             return;
         }
         let tasks = inner.read.entry(service.to_owned()).or_default();
-        match tasks.iter_mut().find(|(known, _)| *known == task) {
-            Some((_, known)) => *known = files,
-            None => tasks.push((task, files)),
+        match tasks.iter_mut().find(|known| known.task == source.task) {
+            Some(known) => *known = source,
+            None => tasks.push(source),
         }
-        inner.show(service);
+        self.show(&mut inner, service);
         drop(inner);
         self.told.notify_waiters();
     }
 
-    /// A task is there for its volume alone, and has these versions from now on.
-    pub(crate) fn keeps(&self, service: &str, task: TaskId, versions: Vec<String>) {
-        let keeper = Keeper { volume: service.to_owned(), versions };
-        self.inner.lock().keepers.insert(task, keeper);
-        self.changed.notify_one();
+    fn show(&self, inner: &mut Inner, name: &str) {
+        if let Err(error) = inner.show(name, &self.opens) {
+            tracing::error!(name, %error, "a volume keeps its current secrets");
+        }
+        let Ledger { loads, failures, .. } = &inner.ledger;
+        let has_units = loads.values().any(|load| load.name == name) || failures.contains_key(name);
+        if has_units || inner.volumes.contains_key(name) || self.known.join(name).exists() {
+            self.changed.notify_one();
+        }
     }
 
     /// A task is over. What the last one read stays for a while: the next one may be on its way.
     pub(crate) fn ended(&self, service: &str, task: TaskId) {
         let mut inner = self.inner.lock();
-        inner.keepers.remove(&task);
         inner.refused.remove(&task);
         let Some(tasks) = inner.read.get_mut(service) else { return };
-        tasks.retain(|(known, _)| *known != task);
+        tasks.retain(|known| known.task != task);
         if tasks.is_empty() {
             inner.read.remove(service);
         } else {
-            inner.show(service);
+            self.show(&mut inner, service);
+        }
+    }
+
+    /// Returns the audit record for an open of a file in a volume, or else records a gap.
+    fn identify(&self, file: &Stat) -> Option<What> {
+        let inner = self.inner.lock();
+        let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
+        let what = volume.identify(file).cloned();
+        if what.is_none() {
+            let reason = "a file of an earlier revision was opened through a descriptor";
+            inner.source(name)?.note_gap(&self.opens, reason);
+        }
+        what
+    }
+
+    fn note_lost_opens(&self) {
+        let inner = self.inner.lock();
+        for source in inner.volumes.keys().filter_map(|name| inner.source(name)) {
+            source.note_gap(&self.opens, "the kernel did not report all opens through volumes");
+        }
+    }
+
+    fn save_ledger(&self) {
+        let (path, saved) = &mut *self.ledger_file.lock();
+        let ledger = self.inner.lock().ledger.clone();
+        if ledger != *saved {
+            match ledger.save(path) {
+                Ok(()) => *saved = ledger,
+                Err(error) => tracing::warn!(%error, "cannot save which versions the units hold"),
+            }
         }
     }
 
@@ -212,7 +368,7 @@ impl Volumes {
     pub(crate) fn refuse(&self, service: &str) {
         let mut inner = self.inner.lock();
         let earlier = inner.read.remove(service).into_iter().flatten();
-        inner.refused.extend(earlier.map(|(task, _)| task));
+        inner.refused.extend(earlier.map(|source| source.task));
         inner.take(service);
     }
 
@@ -243,7 +399,6 @@ impl Volumes {
     pub(crate) fn clear(&self) {
         let mut inner = self.inner.lock();
         inner.assigned = Some(BTreeSet::new());
-        inner.keepers.clear();
         let names: Vec<String> = inner.volumes.keys().chain(inner.read.keys()).cloned().collect();
         for name in names {
             inner.take(&name);
@@ -254,7 +409,15 @@ impl Volumes {
     async fn mount(&self, name: &str, engine: i32) -> Result<PathBuf, VolumeError> {
         self.path(name)?;
         if !self.comes(name, Inner::has, PATIENCE).await {
-            return Err(VolumeError::NoTask(name.to_owned()));
+            let mut inner = self.inner.lock();
+            inner.has_refused_mount = true;
+            inner.ledger.failed_mounts.insert(name.to_owned());
+            let error =
+                if inner.is_absent(name) { VolumeError::NoTask } else { VolumeError::NotYet };
+            drop(inner);
+            self.save_ledger();
+            self.changed.notify_one();
+            return Err(error(name.to_owned()));
         }
         let tree = self.tree_of(name)?;
         let _alone = self.showing.lock();
@@ -285,15 +448,17 @@ impl Volumes {
     fn tree_of(&self, name: &str) -> Result<OwnedFd, VolumeError> {
         let mut inner = self.inner.lock();
         if let Some(volume) = inner.volumes.get(name) {
-            return Ok(volume.files.tree()?);
+            // No container may start with an empty directory.
+            let tree = (!volume.is_empty).then(|| volume.files.tree());
+            return Ok(tree.ok_or_else(|| VolumeError::NotYet(name.to_owned()))??);
         }
         // Its last task may have gone just now.
-        let newest = inner.read.get(name).and_then(|tasks| tasks.last());
-        let (_, files) = newest.ok_or_else(|| VolumeError::NoTask(name.to_owned()))?;
-        let files = RamFiles::publish(files)?;
+        inner.source(name).ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
+        let files = RamFiles::publish(&[])?;
         place::keep(&self.folder, name, files.root())?;
         let tree = files.tree()?;
-        inner.volumes.insert(name.to_owned(), Volume { files, is_empty: false });
+        inner.volumes.insert(name.to_owned(), Volume::of(files)?);
+        inner.show(name, &self.opens)?;
         Ok(tree)
     }
 
@@ -319,12 +484,19 @@ impl Volumes {
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
+    /// Asks the engine for the containers that have volumes of this driver, running or not.
+    async fn containers(&self) -> Result<Vec<VolumeUser>, LocalError> {
+        // An engine that started before this daemon may not list the volumes.
+        self.engine.users_of(DRIVER, &self.names()).await
+    }
+
     /// Nobody wants it any more.
     fn remove(&self, name: &str) -> Result<(), VolumeError> {
         self.path(name)?;
         fs::remove_file(self.known.join(name))?;
         // Held to the end: with the last volume goes the room that another one is about to use.
         let mut inner = self.inner.lock();
+        inner.ledger.shown.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {
             volume.files.empty();
             place::forget(&self.folder, name);
@@ -334,42 +506,4 @@ impl Volumes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing;
-
-    #[test]
-    fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
-        let folder = testing::folder();
-        let volumes = Volumes::without_engine(folder.path(), folder.path());
-        let [old, new] = [1, 2].map(|n| TaskId::from_entropy([n; 17]));
-        volumes.tell("web", old, Vec::new());
-        volumes.refuse("web");
-        volumes.tell("web", old, Vec::new());
-        assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
-        volumes.tell("web", new, Vec::new());
-        assert!(volumes.inner.lock().has("web"), "the service is not strict any more");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_task_is_waited_for_only_where_one_may_come() {
-        let folder = testing::folder();
-        let engine = Engine::at(folder.path().join("docker.sock"));
-        let volumes = Volumes::open(&folder.path().join("run"), folder.path(), engine).unwrap();
-        volumes.create("web").unwrap();
-        let rows: [(Option<&[&str]>, Duration); 4] = [
-            (None, PATIENCE),
-            (Some(&["api", "web"]), PATIENCE),
-            (Some(&["api"]), ABSENT_PATIENCE),
-            (Some(&[]), ABSENT_PATIENCE),
-        ];
-        let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect();
-        for (assigned, expected) in rows {
-            assigned.map(names).into_iter().for_each(|services| volumes.assign(services));
-            let begun = Instant::now();
-            let refused = volumes.mount("web", 0).await;
-            assert!(matches!(refused, Err(VolumeError::NoTask(_))), "{assigned:?}");
-            assert_eq!(begun.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
-        }
-    }
-}
+mod tests;

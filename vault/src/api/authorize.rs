@@ -18,7 +18,7 @@ use vault_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES
 use vault_core::places::LimitKey;
 
 use super::admission::{Admission, admit};
-use super::convert::{Admitted, DryRun, Touched};
+use super::convert::{Admitted, Denied, DryRun, Touched};
 use super::errors;
 use super::listener::{Peer, Proof};
 use super::operator::logs;
@@ -112,7 +112,9 @@ where
             let protection = protection.map(|_| gate.daemon.completions.clone());
             // The deadline, the audit record and the quota stay with a call that loses its client.
             let answer = async move {
+                let denied = request.extensions().get::<Denied>().cloned();
                 let response = answered(inner.call(request), is_one_change).await?;
+                let response = denied.map_or(response, |Denied(status)| status.into_http());
                 visit.record(&gate.daemon, &response);
                 Ok(match reserved {
                     Some(reserved) => quota::answer(response, reserved).await,
@@ -162,7 +164,16 @@ impl GateLayer {
             let Admission { rights, newest, refused } =
                 admit(&self.daemon, actor, call, freshness).await?;
             visit.rights = rights;
-            refused.map_or(Ok(()), Err)?;
+            match refused {
+                // It is refused once the call has noted for the audit what was asked for.
+                Some(status)
+                    if call == Call::SecretsRead && status.code() == Code::PermissionDenied =>
+                {
+                    head.extensions.insert(Denied(status));
+                }
+                Some(status) => return Err(status),
+                None => {}
+            }
             if let (Freshness::Newest, Some(index)) = (freshness, newest) {
                 freshness = Freshness::AtLeast(index);
             }
@@ -203,6 +214,7 @@ impl Visit {
             key,
             address: peer.and_then(|peer| peer.address),
             note: Note::NONE,
+            login_user: peer.and_then(|peer| peer.login_user.clone()),
         };
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
@@ -221,7 +233,10 @@ impl Visit {
         let key = self
             .key
             .map(|key| if let LimitKey::Address(_) = key { LimitKey::Strangers } else { key });
-        let touched: Vec<ObjectId> = touched.map_or_else(Vec::new, |one| one.objects.clone());
+        let touched: Vec<ObjectId> = touched.map_or_else(
+            || self.admitted.audited.objects.lock().clone(),
+            |one| one.objects.clone(),
+        );
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
         let record = Record::new(clock::now(), Actor { note, ..self.admitted.actor }, attribution);

@@ -15,11 +15,12 @@ use vault_core::name::{Folded, SecretName};
 use vault_core::node::{Availability, Node, NodeStatus, Role};
 use vault_core::request::RequestId;
 use vault_core::service::TaskSpec;
-use vault_core::state::{Holder, State};
+use vault_core::state::{Holder, Holding, State};
 use vault_core::task::{Task, TaskState};
 use vault_core::template::DRIVER;
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
+use vault_core::volume::HolderKind;
 
 use super::request_error::RequestError;
 use crate::audit::Audited;
@@ -42,6 +43,10 @@ pub(super) struct Admitted {
 /// Beside the answer of a call that only said what it would do.
 #[derive(Clone, Copy)]
 pub(super) struct DryRun;
+
+/// Accompanies a request that has to be answered with this refusal.
+#[derive(Clone)]
+pub(super) struct Denied(pub Status);
 
 /// What an answer is about.
 #[derive(Clone)]
@@ -171,8 +176,21 @@ pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::V
         version: holder.version,
         service: state.holder_name(holder.service),
         tasks: holder.tasks,
+        is_volume: state
+            .services()
+            .get(holder.service.object())
+            .is_some_and(|one| one.spec.is_volume()),
+        ..v1::Holder::default()
     };
-    let holders = state.holders(object.id).map(holder);
+    let consumer = |holding: Holding| v1::Holder {
+        version: holding.version,
+        containers: (holding.kind == HolderKind::Container).into(),
+        units: (holding.kind == HolderKind::Unit).into(),
+        service: holding.service,
+        ..v1::Holder::default()
+    };
+    let consumers = state.consumer_holdings(object).into_iter().map(consumer);
+    let holders = state.holders(object.id).map(holder).chain(consumers);
     let holders = holders.filter(|one| rights.may(Verb::See, Kind::Service, &one.service));
     let driver = state.driver(object.id);
     v1::Value {
@@ -188,10 +206,9 @@ pub(super) fn value(state: &State, rights: &Rights, object: &Versioned) -> v1::V
             driver_refresh: driver.map_or(0, |driver| driver.refresh_secs),
         }),
         current: object.current(),
-        versions: Vec::new(),
         version_limit: object.limit.versions(),
-        data: Vec::new(),
         holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
+        ..v1::Value::default()
     }
 }
 
@@ -273,6 +290,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,
         created_at: nanos(task.created_at),
+        held: Vec::new(),
     }
 }
 

@@ -3,7 +3,6 @@
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use vault_core::command::{ObjectKind, Refusal};
-use vault_core::service::ChangeError;
 
 use super::request_error::RequestError;
 use crate::audit::code_of;
@@ -69,15 +68,15 @@ pub(super) fn of_manager_call(error: &manager::CallError) -> Status {
         manager::CallError::Level(error) => {
             Status::new(Code::FailedPrecondition, error.to_string())
         }
+        manager::CallError::VolumeInUse(error) => {
+            Status::new(Code::FailedPrecondition, error.to_string())
+        }
         manager::CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
         manager::CallError::Template(error) => {
             Status::new(Code::InvalidArgument, error.to_string())
         }
         manager::CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        manager::CallError::Service(error) => {
-            let (ChangeError::StaysPinned { .. } | ChangeError::EndlessJob) = error;
-            Status::new(Code::InvalidArgument, error.to_string())
-        }
+        manager::CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),
         manager::CallError::Keys(error) => Status::new(Code::Internal, chain(error)),
     }
 }

@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 use vault_core::places::{LimitKey, Share};
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
-use crate::os::counted_as;
+use crate::os::{counted_as, login_user};
 use crate::tls::cork::Corked;
 
 /// Connections at one time, far above what people and scripts of one host open. One more, and the user with the most loses the
@@ -64,6 +64,7 @@ pub(super) struct Peer {
     /// Set for one that came over the network.
     pub proof: Option<Proof>,
     pub address: Option<IpAddr>,
+    pub login_user: Option<Arc<str>>,
 }
 
 /// What somebody on another machine proved.
@@ -145,6 +146,7 @@ async fn accept(
                     counted_as: LimitKey::User(counted_as(uid)),
                     proof: None,
                     address: None,
+                    login_user: login_user::of(pid, uid),
                 },
             ))
         });
@@ -178,7 +180,8 @@ impl Connection {
     /// One that came by TLS, and ends here. Whoever carries it looks whether its place is lost.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
         let (proof, address) = (Some(remote.proof), Some(remote.address));
-        let peer = Peer { uid: NOBODY, pid: None, counted_as: key, proof, address };
+        let peer =
+            Peer { uid: NOBODY, pid: None, counted_as: key, proof, address, login_user: None };
         let (stream, said) = (Corked::new(stream), VecDeque::new());
         Self { stream, peer, cut: Some(remote.cut), said, place: None, _open: None }
     }

@@ -6,6 +6,7 @@ pub(super) mod audit_scan;
 mod backup;
 mod certificates;
 mod events;
+mod holders;
 mod login;
 pub(crate) mod logs;
 mod nodes;

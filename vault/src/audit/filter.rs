@@ -132,6 +132,7 @@ impl Record {
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),
             (!self.has_no_caller()).then_some(Term::User(actor.uid)),
+            actor.login_user.as_deref().map(Term::Who),
             actor.address.map(Term::Address),
             (actor.call != 0 || self.has_no_caller()).then_some(Term::Call(actor.call)),
             (self.outcome != 0).then_some(Term::Refused),

@@ -19,7 +19,9 @@ const WITH_CLIENT: u8 = 4;
 const WITH_TIMES: u8 = 5;
 const WITH_ATTRIBUTION: u8 = 6;
 /// With the digest of the record before, an address, a note, and the names of what was removed.
-const VERSION: u8 = 7;
+const WITH_PREVIOUS: u8 = 7;
+/// With the versions of the objects, and the user who logged in.
+const VERSION: u8 = 8;
 /// In place of a node that is not known.
 const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
 const ID_BYTES: usize = 25;
@@ -41,6 +43,8 @@ pub struct Record {
     /// Without its note: the actor has that.
     pub attribution: Attribution,
     pub touched: Vec<ObjectId>,
+    /// The version of each touched object, for calls that are about versions.
+    pub versions: Vec<u32>,
     /// gRPC's code.
     pub outcome: u32,
     pub request: Option<[u8; 16]>,
@@ -69,13 +73,14 @@ impl Record {
         if actor.note.as_str().is_empty() {
             actor.note = of_state;
         }
-        let (touched, issued, removed) = Default::default();
+        let (touched, versions, issued, removed) = Default::default();
         Self {
             number: 0,
             at,
             actor,
             attribution,
             touched,
+            versions,
             outcome: 0,
             request: None,
             index: 0,
@@ -100,6 +105,7 @@ impl Record {
         match Call::path_of_number(self.actor.call) {
             Some(path) => path,
             None if !self.has_no_caller() => "",
+            None if !self.versions.is_empty() => "canary",
             None if self.issued.is_empty() => "audit",
             None => "certificate issued",
         }
@@ -138,11 +144,14 @@ impl Record {
         if self.outcome != 0 || self.touched.len() <= OBJECTS_MAX {
             return vec![self];
         }
-        let touched = std::mem::take(&mut self.touched);
-        touched
-            .chunks(OBJECTS_MAX)
-            .map(|some| Self { touched: some.to_vec(), ..self.clone() })
-            .collect()
+        let (touched, versions) =
+            (std::mem::take(&mut self.touched), std::mem::take(&mut self.versions));
+        let mut versions = versions.chunks(OBJECTS_MAX);
+        let part = |some: &[ObjectId]| {
+            let versions = versions.next().unwrap_or_default().to_vec();
+            Self { touched: some.to_vec(), versions, ..self.clone() }
+        };
+        touched.chunks(OBJECTS_MAX).map(part).collect()
     }
 
     /// Without the objects past those that a record names: few for a call that changed nothing.
@@ -150,6 +159,8 @@ impl Record {
         let is_refused = self.index != 0 && self.outcome != 0;
         self.touched.truncate(if is_refused { REFUSED_OBJECTS_MAX } else { OBJECTS_MAX });
         self.touched.shrink_to_fit();
+        self.versions.truncate(self.touched.len());
+        self.versions.shrink_to_fit();
         self.removed.retain(|one| KINDS.contains(&one.kind));
         self.removed.truncate(OBJECTS_MAX);
         self
@@ -193,6 +204,9 @@ impl Record {
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
         }
+        put_count(&mut bytes, self.versions.len());
+        bytes.extend(self.versions.iter().flat_map(|version| version.to_le_bytes()));
+        put_text(&mut bytes, self.actor.login_user.as_deref().unwrap_or_default());
         bytes.extend_from_slice(&self.actor.node.map_or(NO_NODE, |node| *node.object().as_bytes()));
         bytes
     }
@@ -204,14 +218,14 @@ impl Record {
 
     /// The digest that a record's bytes name for the one before; none in earlier versions.
     pub(super) fn previous(bytes: &[u8]) -> Option<&[u8; 32]> {
-        bytes.split_first().filter(|(version, _)| **version >= VERSION)?.1.first_chunk()
+        bytes.split_first().filter(|(version, _)| **version >= WITH_PREVIOUS)?.1.first_chunk()
     }
 
     /// Reads a record; `None` for one of a newer version.
     pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         let [version] = take(rest).filter(|[version]| (1..=VERSION).contains(version))?;
-        if version >= VERSION {
+        if version >= WITH_PREVIOUS {
             take::<32>(rest)?;
         }
         let at = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
@@ -241,11 +255,17 @@ impl Record {
                 take_text(rest)?.clone_into(text);
             }
         }
-        if version >= VERSION {
+        if version >= WITH_PREVIOUS {
             record.actor.address = take_text(rest)?.parse().ok();
             record.actor.note = Note::new(take_text(rest)?);
             record.removed =
                 (0..take_count(rest)?).map(|_| take_removed(rest)).collect::<Option<_>>()?;
+        }
+        if version >= VERSION {
+            let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
+            record.versions = versions.collect::<Option<_>>()?;
+            record.actor.login_user =
+                Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
         }
         let node = if version >= WITH_NODE { take(rest)? } else { NO_NODE };
         if node != NO_NODE {
@@ -342,9 +362,12 @@ mod tests {
                 .into(),
             ..with_issued.clone()
         };
-        assert_golden("audit-record-7", &newest.encode(&[5; 32]));
+        let by_sudo = Actor { login_user: Some("lea".into()), ..newest.actor.clone() };
+        let with_versions = Record { actor: by_sudo, versions: vec![3, 1], ..newest.clone() };
+        assert_golden("audit-record-8", &with_versions.encode(&[5; 32]));
         assert_eq!(Record::previous(&golden("audit-record-7")), Some(&[5; 32]));
         for (name, record) in [
+            ("audit-record-8", with_versions),
             ("audit-record-7", newest),
             ("audit-record-6", Record { attribution, ..record.clone() }),
             ("audit-record-5", Record { times: 9, ..record.clone() }),

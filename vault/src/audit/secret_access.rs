@@ -8,15 +8,17 @@
 mod files;
 mod pages;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use fusefs::{File, OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
+use fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
 use parking_lot::{Condvar, Mutex};
 use vault_core::id::{ObjectId, ServiceId, TaskId};
+use vault_core::limits::GRANTS_MAX;
+use vault_core::task::Held;
 use vault_core::time::Timestamp;
 use vault_core::token_bucket::{Rate, TokenBucket};
 
@@ -35,6 +37,11 @@ const TASK_LINES: usize = 32;
 /// Lines of one service, however often its tasks start anew: the files hold some 200,000. Past it, its opens of each object are
 /// counted together until there is a line for them.
 const SERVICE_LINES: Rate = Rate { burst: 1_000, every_secs: 10 };
+/// Different opens of one service that get a line at once, even past that rate. So a program cannot
+/// delay the record of a read by opening its other secrets often.
+const FIRST_OPENS_MAX: usize = 4 * GRANTS_MAX;
+/// Refused opens that one file system reports in the daemon's log. The audit has all of them.
+const WARNINGS: Rate = Rate { burst: 20, every_secs: 10 };
 /// Bytes of a program's path.
 const PROGRAM_BYTES_MAX: usize = 256;
 /// In place of several users.
@@ -67,6 +74,10 @@ pub struct What {
     /// Empty for several.
     pub program: String,
     pub is_refused: bool,
+    /// A reader outside the task, as in `container web-1` or `unit shop.service`. Usually empty.
+    pub reader: String,
+    /// Set if this is no open, but the reason why opens may be missing.
+    pub gap: String,
 }
 
 /// The way to the records. Copies lead to the same ones.
@@ -99,9 +110,19 @@ struct ServiceLines {
     bucket: TokenBucket,
     /// Opens that wait for a line.
     held: Counted,
+    /// The opens that have had a line since the bucket was last full, without their processes.
+    written: BTreeSet<What>,
 }
 
 impl What {
+    /// Creates an admitted open by an unknown process, of a version that a task has.
+    pub(crate) fn new((task, service): (TaskId, ServiceId), held: Held) -> Self {
+        let (object, version) = (held.object.to_string(), held.version.into());
+        let (program, reader, gap) = Default::default();
+        let (service, pid, uid) = (Some(service), 0, SEVERAL_USERS);
+        Self { task, service, object, version, pid, uid, program, is_refused: false, reader, gap }
+    }
+
     /// What it has in common with other opens of the task.
     fn of_several(self) -> Self {
         Self { pid: 0, uid: SEVERAL_USERS, program: String::new(), ..self }
@@ -109,7 +130,7 @@ impl What {
 }
 
 impl Waiting {
-    fn count(&mut self, at: Timestamp, mut what: What) {
+    fn count(&mut self, at: Timestamp, mut what: What, opens: u64) {
         let lines = self.lines.entry(what.task).or_default();
         if !self.counted.contains_key(&what) && *lines >= TASK_LINES {
             what.pid = 0;
@@ -124,18 +145,22 @@ impl Waiting {
             let service = self.services.entry(service).or_insert_with(|| ServiceLines {
                 bucket: TokenBucket::new(SERVICE_LINES, now_secs),
                 held: Counted::new(),
+                written: BTreeSet::new(),
             });
-            // What waits comes first.
-            if service.held.is_empty() && service.bucket.has_tokens(now_secs) {
+            let task = what.service.map_or(what.task, |_| ObjectId::LEAST.into());
+            let general = What { task, ..what.clone().of_several() };
+            let is_first =
+                service.written.len() < FIRST_OPENS_MAX && service.written.insert(general.clone());
+            // Otherwise what waits comes first.
+            if is_first || service.held.is_empty() && service.bucket.has_tokens(now_secs) {
                 service.bucket.take(1);
                 *lines += 1;
             } else {
-                let task = what.service.map_or(what.task, |_| ObjectId::LEAST.into());
-                (what, counted) = (What { task, ..what.of_several() }, &mut service.held);
+                (what, counted) = (general, &mut service.held);
             }
         }
         let (_, times) = counted.entry(what).or_insert((at, 0));
-        *times += 1;
+        *times += opens;
     }
 
     /// What is to be written now, oldest first.
@@ -160,8 +185,14 @@ impl Waiting {
     }
 }
 
+/// Returns the program that a process runs, or nothing if the process is gone.
+pub(crate) fn program_of(pid: u32) -> String {
+    let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+    shortened(&program.to_string_lossy())
+}
+
 /// A program's path without what would make a line long.
-fn shortened(program: &str) -> String {
+pub(crate) fn shortened(program: &str) -> String {
     let mut short = String::new();
     for letter in program.chars().map(|one| if one.is_control() { '?' } else { one }) {
         if short.len() + letter.len_utf8() > PROGRAM_BYTES_MAX {
@@ -201,21 +232,22 @@ impl OpenLog {
         writer.and_then(|writer| writer.join().ok());
     }
 
-    /// A process outside the task was given one of its files, as it may be.
-    pub(crate) fn given(&self, task: TaskId, file: &File, pid: u32, uid: u32) {
-        let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-        let program = shortened(&program.to_string_lossy());
-        let readers = self.0.readers.lock();
-        let service = readers.values().find(|(reader, _)| *reader == task).and_then(|one| one.1);
-        drop(readers);
-        let (object, version) = (file.object.clone(), file.version);
-        self.record(What { task, service, object, version, pid, uid, program, is_refused: false });
+    /// Records that opens of these versions may be missing, and why.
+    pub(crate) fn gaps(&self, of: (TaskId, ServiceId), versions: &[Held], reason: &str) {
+        for held in versions {
+            self.record(What { gap: reason.to_owned(), ..What::new(of, *held) });
+        }
     }
 
-    fn record(&self, what: What) {
+    pub(crate) fn record(&self, what: What) {
+        self.record_earlier(clock::now(), what, 1);
+    }
+
+    /// Records equal opens, of which the first was at an earlier time.
+    pub(crate) fn record_earlier(&self, at: Timestamp, what: What, opens: u64) {
         let mut waiting = self.0.waiting.lock();
         let is_first = waiting.is_idle();
-        waiting.count(clock::now(), what);
+        waiting.count(at, what, opens);
         drop(waiting);
         if is_first {
             self.0.changed.notify_one();
@@ -224,7 +256,8 @@ impl OpenLog {
 
     /// What a file system is to tell. `key` is what the supervisor calls those who wait for its changes.
     pub(crate) fn teller(&self, supervisor: &SupervisorClient, key: String) -> Arc<dyn Opens> {
-        Arc::new(Teller { log: self.clone(), supervisor: supervisor.clone(), key })
+        let warnings = Mutex::new(TokenBucket::new(WARNINGS, clock::now().secs()));
+        Arc::new(Teller { log: self.clone(), supervisor: supervisor.clone(), key, warnings })
     }
 }
 
@@ -256,20 +289,42 @@ struct Teller {
     log: OpenLog,
     supervisor: SupervisorClient,
     key: String,
+    warnings: Mutex<TokenBucket>,
+}
+
+impl Teller {
+    fn may_warn(&self) -> bool {
+        let mut warnings = self.warnings.lock();
+        let has_tokens = warnings.has_tokens(clock::now().secs());
+        warnings.take(has_tokens.into());
+        has_tokens
+    }
 }
 
 impl Opens for Teller {
     fn opened(&self, record: OpenRecord) -> Recorded {
         let OpenRecord { subtree, object, version, pid, program, uid, outcome, .. } = record;
         let is_refused = outcome != OpenOutcome::Admitted;
-        if is_refused {
+        if is_refused && self.may_warn() {
             tracing::warn!(object, version, pid, uid, "open refused: not a process of the task");
         }
         let reader = self.log.0.readers.lock().get(&subtree).copied();
         // The last of a task that is just over.
         let Some((task, service)) = reader else { return Recorded::Kept };
         let program = shortened(&program);
-        self.log.record(What { task, service, object, version, pid, uid, program, is_refused });
+        let (reader, gap) = Default::default();
+        self.log.record(What {
+            task,
+            service,
+            object,
+            version,
+            pid,
+            uid,
+            program,
+            is_refused,
+            reader,
+            gap,
+        });
         Recorded::Kept
     }
 

@@ -100,15 +100,13 @@ fn object(id: String) -> v1::AuditObject {
 fn record_to(record: Record) -> v1::AuditRecord {
     let (call, address, client) =
         (record.call().to_owned(), record.address(), record.actor.client.as_deref());
-    let objects =
-        record.touched.iter().map(|id| match record.removed.iter().find(|one| one.id == *id) {
-            Some(one) => v1::AuditObject {
-                id: id.to_string(),
-                kind: one.kind.to_string(),
-                name: one.name.clone(),
-            },
-            None => object(id.to_string()),
-        });
+    let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
+    let objects = record.touched.iter().zip(versions).map(|(id, version)| {
+        let removed = record.removed.iter().find(|one| one.id == *id);
+        let (kind, name) =
+            removed.map(|one| (one.kind.to_string(), one.name.clone())).unwrap_or_default();
+        v1::AuditObject { id: id.to_string(), kind, name, version }
+    });
     // Where nobody called, the nodes that got certificates say what it is about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
     let issued = issued.filter_map(|one| match &one.facts.subject {
@@ -132,6 +130,7 @@ fn record_to(record: Record) -> v1::AuditRecord {
         client_serial: client.map_or_else(String::new, Holder::serial_text),
         address,
         note: record.actor.note.as_str().to_owned(),
+        login_user: record.actor.login_user.as_deref().unwrap_or_default().to_owned(),
         identity: record.attribution.identity,
         login: record.attribution.login,
         binding: record.attribution.binding,
@@ -159,6 +158,8 @@ fn open_to(Opened { number, at, what, times }: Opened) -> v1::AuditRecord {
             service,
             version: what.version,
             program: what.program,
+            reader: what.reader,
+            gap: what.gap,
         }),
         ..v1::AuditRecord::default()
     })

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::canary::{Decision, Verdict, Watched, decide};
+use vault_core::canary::Decision;
 use vault_core::command::Action;
+use vault_core::rollout::{Watched, decide};
 use vault_core::state::State;
 use vault_core::versioned::Class;
 
@@ -53,12 +54,11 @@ impl Controller for SecretRollout {
 }
 
 async fn take(manager: &Manager, decision: Decision) -> Result<(), CallError> {
-    let Decision { class, verdict, targets } = decision;
-    manager.act(Action::Activate(class, targets)).await?;
-    if verdict == Verdict::Well {
-        tracing::info!(%class, "the new versions proved healthy: all tasks get them");
-    } else {
-        tracing::warn!(%class, "a task failed with the new version: rolled back");
+    let (class, failure) = (decision.class, decision.failure.clone());
+    manager.act(Action::EndCanary(Box::new(decision))).await?;
+    match failure {
+        None => tracing::info!(%class, "the canary passed: all tasks get the new versions"),
+        Some(failure) => tracing::warn!(%class, failure.service, "the canary failed: rolled back"),
     }
     Ok(())
 }

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use vault_core::access::{Kind, Verb};
 use vault_core::command::{Action, UpdateService};
+use vault_core::id::NodeId;
 use vault_core::id::ServiceId;
 use vault_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
+use vault_core::volume::{VolumeReport, refuse_false_volume};
 
 use super::{CallError, Changed, Manager, RequestContext};
 use crate::os::entropy;
@@ -18,6 +20,7 @@ impl Manager {
         spec: ServiceSpec,
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
+        refuse_false_volume(None, &spec)?;
         let id = ServiceId::from_entropy(entropy::random());
         self.act_for(context, Action::CreateService(id, Box::new(spec))).await
     }
@@ -33,6 +36,7 @@ impl Manager {
         let spec = spec.checked()?;
         let service = self.find_service(&context, reference).await?;
         refuse_endless_job(&service, &spec)?;
+        refuse_false_volume(Some(&service.spec), &spec)?;
         // Only for those who may read its specification.
         if self.rights_now(context.actor.as_ref()).may(
             Verb::Read,
@@ -58,14 +62,42 @@ impl Manager {
         self.change(context, vec![id.object()], Action::RollbackService(id, expected)).await
     }
 
-    /// Removes the service that the reference names.
+    /// Removes the service that the reference names. A volume that is in use has to be forced.
     pub async fn remove_service(
         &self,
         context: RequestContext,
         reference: &str,
+        is_forced: bool,
     ) -> Result<Changed, CallError> {
-        let id = self.find_service(&context, reference).await?.id;
-        self.change(context, vec![id.object()], Action::RemoveService(id)).await
+        let service = self.find_service(&context, reference).await?;
+        let action = Action::RemoveService(service.id);
+        if !is_forced {
+            self.judge(&context, &action).await?;
+            self.consensus.with_state(|state| state.require_unused(&service))?;
+        }
+        self.change(context, vec![service.id.object()], action).await
+    }
+
+    /// Returns the command that stores a node's report, unless the state has it already.
+    pub(crate) async fn volume_news(
+        &self,
+        node: NodeId,
+        report: VolumeReport,
+    ) -> Result<Option<Action>, CallError> {
+        let news = self.read().await?.state.volume_news(node, report);
+        Ok(news.map(|report| Action::ReportVolumes(node, Box::new(report))))
+    }
+
+    /// Stores the `news`, and returns the volumes whose consumers the node may restart now.
+    pub(crate) async fn restart_turns(
+        &self,
+        node: NodeId,
+        news: Option<Action>,
+    ) -> Result<Vec<String>, CallError> {
+        if let Some(action) = news {
+            self.act(action).await?;
+        }
+        Ok(self.read().await?.state.restart_turns(node))
     }
 
     /// The service as it is now. Whoever is let change it is held to that: root may make it its own meanwhile.

@@ -11,7 +11,7 @@ use vault_core::id::NodeId;
 use vault_core::node::{Node, NodeStatus};
 use vault_core::roster::Roster;
 use vault_core::schedule::{ServiceTroubles, troubles};
-use vault_core::state::State;
+use vault_core::state::{DeliveryTroubles, State};
 
 use crate::client::peers::Report;
 use crate::manager::Manager;
@@ -50,6 +50,7 @@ impl ClusterHealth {
         // Without a leader nobody records what tasks do.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
+            health.facts.delivery = health.view.state.delivery_troubles(clock::now());
         }
         health
     }
@@ -125,6 +126,7 @@ impl ClusterHealth {
             silent_engines: silent_engines(state),
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),
+            delivery: DeliveryTroubles::default(),
             told: told(answers),
         };
         Self { view, standing, managers, facts }

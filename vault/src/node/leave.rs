@@ -95,6 +95,7 @@ impl Daemon {
         root.flush()?;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
+            volumes.disable();
         }
         manager::remove_draft(home)?;
         self.locked.set(false);

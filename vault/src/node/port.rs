@@ -18,6 +18,8 @@ use crate::tls::Tls;
 const SWARM_PORT: u16 = 2377;
 /// In the state directory: where the client that brought this node into its cluster had it listen.
 const CHOSEN: &str = "listen-addr";
+/// Where a node listens if Docker Swarm has the usual port.
+const SECOND_LISTEN: SocketAddr = SocketAddr::new(DEFAULT_LISTEN.ip(), SWARM_PORT + 1);
 
 /// What a client says of a node that enters a cluster. Empty where it says nothing.
 #[derive(Clone, Copy, Default)]
@@ -70,8 +72,13 @@ impl Daemon {
         &self,
         addresses: Addresses<'_>,
     ) -> Result<(NodePort, String), InitError> {
-        let chosen = address::chosen(addresses.listen, self.config.listen)?;
-        let port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
+        let mut chosen = address::chosen(addresses.listen, self.config.listen)?;
+        let mut port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
+        let is_taken = port.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        if is_taken && chosen.is_none() && self.may_use_second_port(addresses.advertise) {
+            tracing::info!("port {SWARM_PORT} is taken, so this node listens at {SECOND_LISTEN}");
+            (chosen, port) = (Some(SECOND_LISTEN), NodePort::bind(SECOND_LISTEN).await);
+        }
         let (port, addr) = self.advertised(port, addresses.advertise)?;
         let kept = match chosen {
             Some(_) => self.keep_listen_addr(&port).await,
@@ -79,6 +86,21 @@ impl Daemon {
         };
         kept.map_err(InitError::Port)?;
         Ok((port, addr))
+    }
+
+    /// Returns whether no flag ties this node to a port other than the second one.
+    fn may_use_second_port(&self, advertise: &str) -> bool {
+        let asked = advertise.parse::<SocketAddr>().ok().or(self.config.advertise);
+        self.config.listen == DEFAULT_LISTEN
+            && asked.is_none_or(|addr| addr.port() == SECOND_LISTEN.port())
+    }
+
+    /// Returns where a joining node should listen. A cluster beside a Docker Swarm uses the second
+    /// port on all nodes, also where Docker is only a worker and leaves the first one free.
+    pub fn listen_beside(&self, remote: &str, asked: String, advertise: &str) -> String {
+        let is_beside = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
+        let follows = asked.is_empty() && is_beside && self.may_use_second_port(advertise);
+        if follows { SECOND_LISTEN.to_string() } else { asked }
     }
 
     /// The node port, and where others reach it.

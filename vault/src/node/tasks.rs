@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Daemon;
+use crate::agent::volumes::Volumes;
 use crate::agent::{AgentHandle, HandedOverTask, Seat, Setup};
 use crate::runner::Engine;
 
@@ -35,6 +36,11 @@ impl Daemon {
             supervisor: self.config.inheritance.supervisor.clone(),
             volumes: self.config.volumes.clone(),
         }
+    }
+
+    /// Returns the volumes of this node, which a daemon without root does not have.
+    pub(crate) fn volumes(&self) -> Option<&Arc<Volumes>> {
+        self.config.volumes.as_ref()
     }
 
     /// Starts the agent, or gives the running one the seat of this node's new role.

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 mod backup;
 mod command;
 mod common;
+pub(crate) mod delivery;
 mod node;
 mod object;
 mod outcome;

@@ -11,15 +11,20 @@ use parking_lot::Mutex;
 use prost::Message;
 use proto::stored::{self, snapshot_record::Record};
 use tokio::sync::watch;
+use vault_core::attribution::Attribution;
+use vault_core::command::Action;
 use vault_core::command::{Actor, Applied, Command, Outcome};
+use vault_core::event::Change;
 use vault_core::event::{Event, EventAction};
 use vault_core::id::ClusterId;
+use vault_core::id::ObjectId;
 use vault_core::peer_set::MemberList;
 use vault_core::pending_actions::PendingActions;
 #[cfg(debug_assertions)]
 use vault_core::planted::{Bug, on};
 use vault_core::seal::{DataKey, Epoch};
 use vault_core::state::{Restoring, State};
+use vault_core::versioned::Versioned;
 
 use super::codec::{self, CodecError};
 use super::events::Events;
@@ -248,12 +253,32 @@ impl View {
     /// Applies a command, and keeps for the audit what somebody asked for.
     fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
-        let touched = actor.as_ref().map_or_else(Vec::new, |_| command.action.objects());
+        let is_asked = actor.is_some() || matches!(command.action, Action::EndCanary(_));
+        let touched = if is_asked { command.action.objects() } else { Vec::new() };
+        let named_versions = command.action.versions();
+        let activates = matches!(command.action, Action::Activate(..) | Action::Rollback(..));
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
         // A certificate that nobody asked for by a call is told, too.
-        if let Some(actor) = actor.or_else(|| (!issued.is_empty()).then_some(Actor::NOBODY)) {
+        // So is the end of a canary.
+        let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
+        let canary = changes.find(|change| change.what == Change::CANARY);
+        let is_news = !issued.is_empty() || canary.is_some();
+        if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::NOBODY)) {
+            let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, Versioned::current);
+            let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
+                touched.iter().map(current).collect()
+            } else {
+                named_versions
+            };
+            let attribution = match canary {
+                Some(change) => {
+                    let detail = format!("canary {}", change.new);
+                    Some(Attribution { detail, ..attribution.unwrap_or_default() })
+                }
+                None => attribution,
+            };
             let removed = events.iter().filter(|event| event.action == EventAction::Remove);
             let removed = removed.map(|one| Removed {
                 kind: one.kind,
@@ -266,6 +291,7 @@ impl View {
                 request: request.map(|id| id.0),
                 outcome: Audit::code_of(&outcome),
                 touched,
+                versions,
                 issued,
                 removed: removed.collect(),
                 ..audit::Record::new(at, actor, attribution)

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use engine::Engine;
-pub(crate) use engine::{NODE_LABEL, TASK_LABEL};
+pub(crate) use engine::{NODE_LABEL, TASK_LABEL, VolumeUser};
 pub(super) use helper::run;
 pub(crate) use networks::BridgeError;
 pub use networks::NetworkPool;

@@ -13,12 +13,12 @@ use std::time::Duration;
 use fusefs::File;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use tokio::net::UnixStream;
-use vault_core::id::TaskId;
 use vault_core::name::{NameError, ServiceName};
 
+use super::ledger::Record;
 use super::plugin::{Serving, accept, listen};
 use super::{Inner, Volumes};
-use crate::audit::secret_access::OpenLog;
+use crate::audit::secret_access::{What, program_of};
 use crate::os::entropy;
 use crate::os::error_chain::chain;
 use crate::os::state_dir::RunDir;
@@ -145,24 +145,23 @@ pub(crate) fn refuse_left(kept: &mut Vec<SavedDescriptors>, supervisor: &Supervi
 pub(crate) fn serve(
     run_dir: &RunDir,
     volumes: Option<&Arc<Volumes>>,
-    opens: &OpenLog,
     supervisor: &SupervisorClient,
 ) -> Option<Serving> {
     let (volumes, path) = (Arc::clone(volumes?), run_dir.credentials_socket());
     let socket = listen(&path).inspect_err(|error| {
         tracing::warn!(%error, path = %path.display(), "systemd units can read no secrets");
     });
-    let (opens, supervisor) = (opens.clone(), supervisor.clone());
+    let supervisor = supervisor.clone();
     let speak = move |stream: UnixStream| {
         let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
         let address = stream.peer_addr().ok();
         let asked = address.and_then(|address| parse_address(address.as_abstract_name()?));
         // At once: from here on it is not just closed.
         let waiting = stream.into_std().map(|stream| Waiting::new(stream, supervisor.clone()));
-        let (volumes, opens) = (Arc::clone(&volumes), opens.clone());
+        let volumes = Arc::clone(&volumes);
         async move {
             if let Ok(waiting) = waiting {
-                answer(waiting, peer, asked, &volumes, &opens).await;
+                answer(waiting, peer, asked, &volumes).await;
             }
         }
     };
@@ -175,7 +174,6 @@ async fn answer(
     (uid, pid): (u32, Option<i32>),
     asked: Option<Asked>,
     volumes: &Volumes,
-    opens: &OpenLog,
 ) {
     let found = match &asked {
         // As the daemon's own user namespace numbers them: root of another one is somebody else.
@@ -185,10 +183,12 @@ async fn answer(
     };
     let (unit, id) = asked.map(|asked| (asked.unit, asked.id)).unzip();
     match found {
-        Ok((task, file)) => {
+        Ok((open, file)) => {
             // First: the process ends with the answer, and has a program until then.
             let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-            opens.given(task, &file, pid, uid);
+            volumes.opens.record(What { pid, uid, program: program_of(pid), ..open });
+            volumes.save_ledger();
+            volumes.changed.notify_one();
             waiting.answer(file.content.expose());
             tracing::info!(unit, credential = id, "a systemd unit read a secret");
         }
@@ -200,22 +200,32 @@ async fn answer(
 }
 
 impl Volumes {
-    /// What the newest task of the unit's service reads, and which task that is.
-    async fn credential(&self, asked: &Asked) -> Result<(TaskId, File), CredentialError> {
+    /// Returns the file of the newest task of the unit's service, and its audit record. From now on
+    /// the unit counts as a holder of that version.
+    async fn credential(&self, asked: &Asked) -> Result<(What, File), CredentialError> {
         let service = asked.service()?;
         let name = service.as_str();
         self.comes(name, Inner::is_read, PATIENCE).await;
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
         // None has come, or it ended just now.
-        let Some((task, files)) = inner.read.get(name).and_then(|tasks| tasks.last()) else {
+        let Some(source) = inner.source(name) else {
             return Err(match inner.assigned {
                 Some(_) => CredentialError::NoTask(name.to_owned()),
                 None => CredentialError::Unknown,
             });
         };
-        let file = files.iter().find(|file| file.name.as_str() == asked.id).cloned();
-        let (service, id) = (name.to_owned(), asked.id.clone());
-        Ok((*task, file.ok_or(CredentialError::NoSecret { service, id })?))
+        let missing =
+            || CredentialError::NoSecret { service: name.to_owned(), id: asked.id.clone() };
+        let (file, held) = source.credential(&asked.id).ok_or_else(missing)?;
+        let open = What {
+            reader: format!("unit {}", asked.unit),
+            ..source.open_of(file).ok_or_else(missing)?
+        };
+        let (file, load) =
+            (file.clone(), Record { name: name.to_owned(), held, note: String::new() });
+        inner.ledger.loads.insert((asked.unit.clone(), asked.id.clone()), load);
+        *inner.loads_counted.entry(asked.unit.clone()).or_default() += 1;
+        Ok((open, file))
     }
 }
 
@@ -229,6 +239,7 @@ mod tests {
     use vault_memory::Guarded;
 
     use super::*;
+    use crate::agent::volumes::tests::{source, volumes_in};
     use crate::testing;
 
     #[test]
@@ -273,7 +284,7 @@ mod tests {
             uid: 0,
             gid: 0,
             mode: 0o400,
-            object: String::new(),
+            object: vault_core::id::ObjectId::from_entropy([1; 17]).to_string(),
             version: 1,
             blend: 0,
             modified_ns: 0,
@@ -284,7 +295,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_unit_waits_where_a_task_may_come_and_reads_what_the_newest_one_does() {
         let folder = testing::folder();
-        let volumes = Volumes::without_engine(folder.path(), folder.path());
+        let volumes = volumes_in(folder.path());
         let asked = |id: &str| Asked { unit: "shop.service".to_owned(), id: id.to_owned() };
         let begun = Instant::now();
         let found = volumes.credential(&asked("pw")).await;
@@ -295,7 +306,7 @@ mod tests {
         assert!(matches!(found, Err(CredentialError::NoTask(_))));
         assert!(begun.elapsed() < PATIENCE + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
-            volumes.tell("shop", TaskId::from_entropy([number; 17]), vec![file("pw", value)]);
+            volumes.tell("shop", source(number, vec![file("pw", value)]));
             let (_, file) = volumes.credential(&asked("pw")).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }

@@ -42,7 +42,7 @@ impl Drop for Serving {
 }
 
 /// Serves volumes in a directory of plugins, where engines look for them.
-pub(crate) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Serving> {
+pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Serving> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(SOCKET);
     let socket = listen(&path)?;

@@ -48,6 +48,11 @@ impl Assigned {
         timeout(WORKER_CALL_MAX, telling).await.map_err(|_| "no answer in time".to_owned())?
     }
 
+    /// Returns the way to report, while there is a session.
+    pub(crate) fn reporter(&self) -> Option<Reporter> {
+        self.reporter.borrow().clone()
+    }
+
     /// Sessions come and go.
     pub(super) fn through(&self, reporter: Option<Reporter>) {
         self.reporter.send_replace(reporter);

@@ -13,8 +13,14 @@ use crate::os::disk_space::Space;
 use crate::storage::log;
 use crate::testing::{self, TestFolder};
 
-const PEER: Peer =
-    Peer { uid: 1000, pid: Some(77), counted_as: LimitKey::User(1000), proof: None, address: None };
+const PEER: Peer = Peer {
+    uid: 1000,
+    pid: Some(77),
+    counted_as: LimitKey::User(1000),
+    proof: None,
+    address: None,
+    login_user: None,
+};
 
 async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let folder = testing::folder();
@@ -111,6 +117,7 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
         [(own, (Code::Ok, true)), (own.wrapping_add(1), (Code::PermissionDenied, false))]
     {
         let peer = Peer {
+            login_user: None,
             uid,
             pid: Some(77),
             counted_as: LimitKey::User(uid),

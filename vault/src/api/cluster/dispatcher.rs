@@ -24,6 +24,7 @@ use crate::api::errors;
 use crate::manager::node_sessions::{Begun, SessionError, Told};
 use crate::node::Daemon;
 use crate::os::entropy;
+use crate::raft::decode_volume_report;
 
 /// What a manager weighs, where all are alike. Swarm's number.
 const WEIGHT: i64 = 10;
@@ -177,6 +178,17 @@ impl Dispatcher for Daemon {
         let session = session_id(&said.session_id)?;
         let manager = self.manager()?;
         manager.sessions().beat(id, session).map_err(|error| of_session(&error))?;
+        if let Some(bytes) = said.coffer_volumes {
+            let report = decode_volume_report(&bytes);
+            let report = report.map_err(|_| Status::invalid_argument("not a report of volumes"))?;
+            let news = manager.volume_news(id, report).await?;
+            if news.is_some() {
+                let may = manager.sessions().may_write(id, session).await;
+                may.map_err(|error| of_session(&error))?;
+            }
+            let coffer_restart_turns = manager.restart_turns(id, news).await?;
+            return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
+        }
         if said.updates.is_empty() {
             // A worker's `status` asks in this way whether the managers have a majority.
             manager.read().await?;
@@ -187,7 +199,7 @@ impl Dispatcher for Daemon {
             may.map_err(|error| of_session(&error))?;
             manager.act(Action::ReportTasks(id, reports)).await?;
         }
-        Ok(Response::new(swarmkit::UpdateTaskStatusResponse {}))
+        Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
     }
 
     /// All that the node is to run, and then each change of it. Ends with the session.

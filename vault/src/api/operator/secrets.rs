@@ -5,7 +5,7 @@ use proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 use vault_core::access::{Need, Rights, Verb};
-use vault_core::command::UpdateObject;
+use vault_core::command::{RolledBack, UpdateObject};
 use vault_core::driver::{Driver, DriverName};
 use vault_core::filter::Filters;
 use vault_core::labels::Labels;
@@ -16,11 +16,12 @@ use vault_core::state::State;
 use vault_core::template;
 use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 
-use crate::api::convert::{self, needed, request_context};
+use super::holders;
+use crate::api::convert::{self, Denied, needed, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::controllers::secret_drivers;
-use crate::manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers};
+use crate::manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers, RequestContext};
 use crate::node::Daemon;
 
 /// The answer of a call that only changes something.
@@ -143,11 +144,30 @@ async fn fetch_next(
     Ok(())
 }
 
+/// Notes which objects a read asks for, so that a refusal is found by their names in the audit.
+fn note_wanted<'a>(
+    daemon: &Daemon,
+    context: &RequestContext,
+    class: Class,
+    references: impl Iterator<Item = &'a str>,
+) {
+    let (Ok(manager), Some(audited)) = (daemon.manager(), &context.audited) else { return };
+    *audited.objects.lock() = manager.consensus().with_state(|state| {
+        let found = references.filter_map(|one| Rights::root().find_value(state, class, one).ok());
+        found.map(|object| object.id).collect()
+    });
+}
+
 async fn read_secrets(
     daemon: &Daemon,
     request: Request<v1::ReadValuesRequest>,
 ) -> Result<Response<v1::ReadValuesResponse>, Status> {
     let context = request_context(&request, &[])?;
+    let references = request.get_ref().values.iter().map(|one| one.reference.as_str());
+    note_wanted(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
+    if let Some(Denied(status)) = request.extensions().get() {
+        return Err(status.clone());
+    }
     let wanted =
         bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|one| {
             let version = if one.version.is_empty() { "current" } else { &one.version };
@@ -202,8 +222,13 @@ pub(in crate::api) async fn inspect_secret(
     request: Request<v1::InspectValueRequest>,
 ) -> Result<Response<v1::InspectValueResponse>, Status> {
     let (manager, view, rights) = daemon.view_for(&request).await?;
-    let object = rights.find_value(&view.state, class, &request.get_ref().reference).or_status()?;
+    let reference = request.get_ref().reference.as_str();
+    if class == Class::Config {
+        note_wanted(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
+    }
+    let object = rights.find_value(&view.state, class, reference).or_status()?;
     let mut value = convert::value_with_versions(&view.state, &rights, class, object);
+    holders::describe(&view.state, &rights, object, &mut value);
     if class == Class::Config {
         value.data = convert::data(&manager, &rights, object)?;
     }
@@ -273,7 +298,7 @@ pub(in crate::api) async fn rotate_secrets(
     }
     let changed = manager.rotate_secrets(context, class, versions, readers, label).await?;
     guess.into_iter().for_each(Guess::forgive);
-    let Changed { index, objects, numbers } = changed;
+    let Changed { index, objects, numbers, .. } = changed;
     let mut made = numbers.into_iter();
     let number = |is_new| if is_new { made.next().unwrap_or(0) } else { 0 };
     let numbers = places.into_iter().map(number).collect();
@@ -304,12 +329,16 @@ pub(in crate::api) async fn rollback_secrets(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RollbackValuesRequest>,
-) -> Answer {
+) -> Result<Response<v1::RollbackValuesResponse>, Status> {
     let context = request_context(&request, &[]);
     let references = bounded(request.into_inner().references);
     let (context, references) = context.and_then(|context| Ok((context, references?)))?;
     let manager = daemon.manager()?;
-    Ok(answer(manager.rollback_secrets(context, class, &references).await?))
+    let Changed { index, objects, rolled_back, .. } =
+        manager.rollback_secrets(context, class, &references).await?;
+    let step = |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
+    let steps = rolled_back.into_iter().map(step).collect();
+    Ok(convert::touching(v1::RollbackValuesResponse { index, steps }, objects))
 }
 
 pub(in crate::api) async fn destroy_version(
@@ -401,7 +430,7 @@ macro_rules! serve {
                 activate_versions(self, $class, request).await
             }
 
-            async fn rollback(&self, request: Request<v1::RollbackValuesRequest>) -> Answer {
+            async fn rollback(&self, request: Request<v1::RollbackValuesRequest>) -> Result<Response<v1::RollbackValuesResponse>, Status> {
                 rollback_secrets(self, $class, request).await
             }
 

@@ -15,7 +15,7 @@ use vault_core::access::{Kind, Rights, Verb};
 use vault_core::state::State;
 use vault_core::task::Task;
 
-use super::{logs, nodes, specs};
+use super::{holders, logs, nodes, specs};
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert;
 use crate::api::errors::OrStatus as _;
@@ -35,7 +35,14 @@ fn as_shown<'a>(
 ) -> Vec<proto::v1::Task> {
     let mut tasks: Vec<_> = tasks.collect();
     tasks.sort_by_key(|task| (task.service, task.slot, Reverse((task.created_index, task.id))));
-    tasks.into_iter().map(|task| convert::task(state, rights, task)).collect()
+    let lists_held =
+        tasks.iter().map(|task| task.held.len()).sum::<usize>() <= holders::HELD_SHOWN_MAX;
+    let describe = |task: &Arc<Task>| {
+        let held = if lists_held { &task.held[..] } else { &[] };
+        let held = holders::held_versions(state, rights, held);
+        proto::v1::Task { held, ..convert::task(state, rights, task) }
+    };
+    tasks.into_iter().map(describe).collect()
 }
 
 #[tonic::async_trait]
@@ -64,7 +71,8 @@ impl Services for Daemon {
         let request = request.into_inner();
         let (after, limit) = convert::page(request.limit, &request.after);
         let mut page = convert::Page::of(limit);
-        for service in rights.list(Kind::Service, view.state.services(), after.as_ref()) {
+        let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
+        for service in services.filter(|one| request.with_volumes || !one.spec.is_volume()) {
             let message = specs::service(&view.state, &rights, service);
             if !page.push(service.spec.name.as_str(), message) {
                 break;
@@ -81,9 +89,11 @@ impl Services for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let (id, name) = (service.id.object(), service.spec.name.as_str());
-        let service = specs::service(&view.state, &rights, service);
+        let volume =
+            service.spec.is_volume().then(|| holders::volume(&view.state, &rights, service));
+        let service = Some(specs::service(&view.state, &rights, service));
         let index = view.state.index();
-        Ok(convert::showing(InspectServiceResponse { service: Some(service), index }, id, name))
+        Ok(convert::showing(InspectServiceResponse { service, index, volume }, id, name))
     }
 
     async fn tasks(
@@ -163,8 +173,9 @@ impl Services for Daemon {
     ) -> Result<Response<RemoveServiceResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let manager = self.manager()?;
+        let RemoveServiceRequest { reference, force } = request.into_inner();
         let Changed { index, objects, .. } =
-            manager.remove_service(context, &request.into_inner().reference).await?;
+            manager.remove_service(context, &reference, force).await?;
         Ok(convert::touching(RemoveServiceResponse { index }, objects))
     }
 

@@ -1,5 +1,7 @@
 //! `Swarm`: founding a cluster, and what it is.
 
+use std::sync::Arc;
+
 use proto::v1::swarm_server::Swarm;
 use proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
@@ -19,6 +21,7 @@ use vault_core::settings::SettingsChange;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
+use crate::agent::volumes::Volumes;
 use crate::api::admission::{Answers, Reader};
 use crate::api::errors::OrStatus as _;
 use crate::api::{convert, errors, read_consistency};
@@ -33,6 +36,32 @@ const MANAGER_WITHHELD: &str =
 const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the settings of the swarm: leave out --autolock, --cert-expiry and \
     --task-history-limit, and change them afterwards with 'swarm update'";
 
+impl Daemon {
+    /// Checks a request to turn the volume driver on, before anything else is done.
+    fn volumes_to_enable(
+        &self,
+        is_wanted: bool,
+        is_owner: bool,
+    ) -> Result<Option<&Arc<Volumes>>, Status> {
+        match self.volumes() {
+            _ if !is_wanted => Ok(None),
+            None => Err(Status::failed_precondition("--volumes needs a cofferd that runs as root")),
+            Some(_) if !is_owner => {
+                Err(Status::permission_denied("only root may use --volumes. Repeat this as root"))
+            }
+            volumes => Ok(volumes),
+        }
+    }
+}
+
+/// The node is in the cluster by now, so a failure must not hide the answer. `coffer volume ls`
+/// names the nodes without the driver.
+fn enable(volumes: Option<&Arc<Volumes>>) {
+    if let Some(Err(error)) = volumes.map(Volumes::enable) {
+        tracing::error!(%error, "cannot serve volumes to Docker");
+    }
+}
+
 #[tonic::async_trait]
 impl Swarm for Daemon {
     type WatchKeysStream = Answers<KeyStatusResponse>;
@@ -40,6 +69,7 @@ impl Swarm for Daemon {
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let is_owner = convert::is_owner(&request);
         let mut asked = request.into_inner();
+        let volumes = self.volumes_to_enable(asked.volumes, is_owner)?;
         let settings = parse_settings(asked.settings.take())?;
         let InitRequest {
             advertise_addr, force_new_cluster, autolock, listen_addr, only_ask, ..
@@ -83,6 +113,7 @@ impl Swarm for Daemon {
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let founded = self.init(addresses, autolock, settings).await;
         let founded = founded.map_err(|error| errors::of_init(&error))?;
+        enable(volumes);
         Ok(Response::new(InitResponse {
             node_id: founded.node_id.to_string(),
             worker_token: founded.tokens.worker.to_string(),
@@ -94,13 +125,17 @@ impl Swarm for Daemon {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let volumes =
+            self.volumes_to_enable(request.get_ref().volumes, convert::is_owner(&request))?;
         let asked = request.into_inner();
         let availability = nodes::availability(asked.availability());
         let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = asked;
+        let listen_addr = self.listen_beside(&remote, listen_addr, &advertise_addr);
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
         let joined = self.join(remote, token, availability, addresses).await;
         let (role, done) = joined.map_err(|error| errors::of_init(&error))?;
+        enable(volumes);
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
             (Err(_), Some(worker)) => worker.node_id().to_string(),

@@ -116,7 +116,7 @@ fn ends_a_line(path: &Path) -> io::Result<bool> {
 
 fn line_of(record: &Opened, before: &str) -> (String, String) {
     let Opened { number, at, what, times } = record;
-    let What { task, service, object, version, pid, uid, program, is_refused } = what;
+    let What { task, service, object, version, pid, uid, program, is_refused, reader, gap } = what;
     let mut line = json!({
         "Number": number,
         "Time": at.to_string(),
@@ -128,9 +128,14 @@ fn line_of(record: &Opened, before: &str) -> (String, String) {
         "PID": pid,
         "UID": uid,
         "Program": program,
-        "Outcome": if *is_refused { "refused" } else { "opened" },
+        "Outcome": if *is_refused { "refused" } else if gap.is_empty() { "opened" } else { "gap" },
         "Times": times,
     });
+    for (name, text) in [("Reader", reader), ("Gap", gap)] {
+        if !text.is_empty() {
+            line[name] = text.as_str().into();
+        }
+    }
     let chain = chained(before, &line.to_string());
     line["Chain"] = chain.as_str().into();
     (line.to_string(), chain)
@@ -156,6 +161,8 @@ pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
         uid: number("UID")?.try_into().ok()?,
         program: text("Program")?.to_owned(),
         is_refused: text("Outcome")? == "refused",
+        reader: text("Reader").unwrap_or_default().to_owned(),
+        gap: text("Gap").unwrap_or_default().to_owned(),
     };
     let at = Timestamp::from_nanos(number("At")?);
     let record = Opened { number: number("Number")?, at, what, times: number("Times")? };

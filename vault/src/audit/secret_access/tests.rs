@@ -15,6 +15,8 @@ fn what(pid: u32, program: &str) -> What {
         uid: 1000,
         program: program.to_owned(),
         is_refused: false,
+        reader: String::new(),
+        gap: String::new(),
     }
 }
 
@@ -93,17 +95,17 @@ fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
 fn whoever_opens_from_very_many_processes_fills_no_memory_and_none_is_missing() {
     let mut waiting = Waiting::default();
     for pid in 1..=40_000 {
-        waiting.count(Timestamp::default(), what(pid, "/bin/cat"));
+        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
     }
     for number in 0..20_000 {
-        waiting.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")));
+        waiting.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
     }
     for uid in 0..20_000 {
-        waiting.count(Timestamp::default(), What { uid, ..what(1_000_000, "/bin/cat") });
+        waiting.count(Timestamp::default(), What { uid, ..what(1_000_000, "/bin/cat") }, 1);
     }
     assert!(waiting.counted.len() <= 2 * TASK_LINES + 2, "{}", waiting.counted.len());
     let other = What { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
-    waiting.count(Timestamp::default(), other.clone());
+    waiting.count(Timestamp::default(), other.clone(), 1);
     assert!(waiting.counted.contains_key(&other), "another task's is as it was");
     assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
 }
@@ -117,7 +119,7 @@ fn a_task_that_opens_for_hours_pushes_no_records_of_others_out() {
         // Each of its tasks ends soon, and the next one is another.
         let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
         for pid in 1..=70 {
-            waiting.count(at, What { task, ..what(pid, &format!("/tmp/{pid}")) });
+            waiting.count(at, What { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
         }
         waiting.is_ending = secs == 9_999;
         let taken = waiting.take(secs);
@@ -128,6 +130,18 @@ fn a_task_that_opens_for_hours_pushes_no_records_of_others_out() {
     }
     assert!(lines < 2_010, "{lines}");
     assert_eq!(times, 700_000, "none is missing");
+}
+
+#[test]
+fn a_flood_of_opens_does_not_delay_the_first_open_of_another_secret() {
+    let mut waiting = Waiting::default();
+    for pid in 1..2_000 {
+        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        waiting.take(0);
+    }
+    let prize = What { object: "prize".to_owned(), ..what(1, "/bin/cat") };
+    waiting.count(Timestamp::default(), prize.clone(), 1);
+    assert_eq!(waiting.take(0), [(prize, (Timestamp::default(), 1))]);
 }
 
 // Case 55.

@@ -28,8 +28,8 @@ use super::common::{
 use super::node::{self, needed_node, node_from, node_to};
 use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
 use super::{
-    CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
-    seat, service, token,
+    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
+    needed, root, seat, service, token,
 };
 
 pub(in crate::raft) fn to_stored(command: &Command) -> stored::Command {
@@ -55,11 +55,24 @@ fn actor_to(actor: &Actor) -> stored::Actor {
         key: actor.key.map_or_else(Vec::new, |key| key.bytes().to_vec()),
         address: actor.address.map_or_else(String::new, |address| address.to_string()),
         note: actor.note.as_str().to_owned(),
+        login_user: actor.login_user.as_deref().unwrap_or_default().to_owned(),
     }
 }
 
 fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
-    let stored::Actor { uid, pid, call, node, caller, client, serial, key, address, note } = actor;
+    let stored::Actor {
+        uid,
+        pid,
+        call,
+        node,
+        caller,
+        client,
+        serial,
+        key,
+        address,
+        note,
+        login_user,
+    } = actor;
     let is_remote = !client.is_empty() || !serial.is_empty();
     Ok(Actor {
         uid,
@@ -71,6 +84,7 @@ fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
         key: (!key.is_empty()).then(|| access::key_from(&key)).transpose()?,
         address: address.parse().ok(),
         note: Note::new(&note),
+        login_user: (!login_user.is_empty()).then(|| Note::new(&login_user).as_str().into()),
     })
 }
 
@@ -113,10 +127,8 @@ fn action_to(action: &Action) -> Stored {
             versions: versions.iter().map(new_version_to).collect(),
         }),
         Action::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
-        Action::Rollback(class, ids) => Stored::Rollback(stored::Rollback {
-            class: class_to(*class),
-            ids: ids.iter().map(ObjectId::to_string).collect(),
-        }),
+        Action::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
+        Action::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
         Action::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
         Action::Update(class, update) => Stored::Update(update_to(*class, update)),
         Action::CreateService(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
@@ -130,6 +142,7 @@ fn action_to(action: &Action) -> Stored {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
+        Action::ReportVolumes(id, it) => Stored::ReportVolumes(delivery::volumes_to(*id, it)),
         Action::WantEpochAfter(epoch) => Stored::WantEpochAfter(epoch.0),
         Action::UseEpoch(next) => use_epoch_to(next),
         Action::DropEpochsBefore(epoch) => Stored::DropEpochsBefore(epoch.0),
@@ -165,6 +178,20 @@ fn action_to(action: &Action) -> Stored {
         Action::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
         Action::Read(versions) => Stored::Read(versions_to(versions)),
     }
+}
+
+fn rollback_to(class: Class, ids: &[ObjectId]) -> stored::Rollback {
+    stored::Rollback { class: class_to(class), ids: ids.iter().map(ObjectId::to_string).collect() }
+}
+
+fn rollback_from(rollback: stored::Rollback) -> Result<Action, CodecError> {
+    let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
+    Ok(Action::Rollback(class_from(rollback.class)?, ids))
+}
+
+fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
+    let (node, report) = delivery::volumes_from(volumes)?;
+    Ok(Action::ReportVolumes(node, Box::new(report)))
 }
 
 fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
@@ -248,10 +275,8 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             Action::Rotate(class_from(rotate.class)?, all(rotate.versions, new_version_from)?)
         }
         Stored::Activate(activate) => activate_from(activate)?,
-        Stored::Rollback(rollback) => {
-            let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
-            Action::Rollback(class_from(rollback.class)?, ids)
-        }
+        Stored::Rollback(rollback) => rollback_from(rollback)?,
+        Stored::EndCanary(end) => Action::EndCanary(delivery::decision_from(end)?),
         Stored::DestroyVersion(one) => destroy_from(one)?,
         Stored::Update(update) => Action::Update(class_from(update.class)?, update_from(update)?),
         Stored::CreateService(service) => service::create_from(service)?,
@@ -263,6 +288,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             let node = NodeId::parse(&reports.node)?;
             Action::ReportTasks(node, all(reports.reports, report_from)?)
         }
+        Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::WantEpochAfter(Epoch(epoch)),
         Stored::UseEpoch(epoch) => Action::UseEpoch(Epoch(epoch).into()),
         Stored::UseKey(key) => Action::UseEpoch(use_key_from(key)?),

@@ -26,8 +26,8 @@ use super::outcome::{outcome_from, outcome_to};
 use super::service::{service_from, service_to};
 use super::settings::{settings_from, settings_to};
 use super::{
-    CodecError, access, audit, backup, digest_from, digest_to, level_from, level_to, needed, root,
-    token,
+    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
+    needed, root, token,
 };
 
 /// The objects of a state, as records of a snapshot.
@@ -53,7 +53,11 @@ pub(in crate::raft) fn records_of(state: &State) -> impl Iterator<Item = Record>
     let values = of(Class::Secret).chain(of(Class::Config));
     let drivers = state.drivers();
     let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
-    let values = values.chain(drivers);
+    let canaries = state.canary_outcomes();
+    let canaries = canaries.map(|(id, one)| Record::CanaryOutcome(delivery::canary_to(id, one)));
+    let volumes = state.volume_reports();
+    let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::volumes_to(id, report)));
+    let values = values.chain(drivers).chain(canaries).chain(volumes);
     let services = state.services().iter().map(|service| Record::Service(service_to(service)));
     let tasks = state.tasks().iter().map(|task| Record::Task(task_to(task)));
     let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
@@ -91,22 +95,7 @@ pub(in crate::raft) fn start_of(state: &State) -> stored::SnapshotStart {
 /// Puts one object back.
 pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<(), CodecError> {
     match record {
-        Record::Start(start) => {
-            let clock = Timestamp::from_nanos(start.clock);
-            state.clock(start.index, clock, Epoch(start.epoch));
-            // Written before they were there, they are those of no rotation.
-            let wanted = start.wanted_epoch.max(start.epoch);
-            let oldest = if start.oldest_epoch == 0 { 1 } else { start.oldest_epoch };
-            state.epochs(Epoch(wanted), Epoch(oldest));
-            let since = |index: u64| Some(index).filter(|index| *index != 0);
-            let pending_actions = PendingActions {
-                key_after_loss: since(start.key_after_loss),
-                key_after_lock: since(start.key_after_lock),
-                manager_token: since(start.manager_token),
-                root_rotation: since(start.root_rotation),
-            };
-            state.pending_actions(digest_from(&start.key_digest)?, pending_actions);
-        }
+        Record::Start(start) => restore_start(&start, state)?,
         Record::Cluster(cluster) => state.cluster(cluster_from(cluster)?),
         Record::Node(node) => state.node(node_from(node)?),
         Record::RemovedNode(node) => {
@@ -128,6 +117,14 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
         Record::Driver(driver) => {
             state.driver(ObjectId::parse(&driver.id)?, driver_from(&driver)?);
         }
+        Record::CanaryOutcome(one) => {
+            let (id, outcome) = delivery::canary_from(one)?;
+            state.canary_outcome(id, outcome);
+        }
+        Record::Volumes(one) => {
+            let (node, report) = delivery::volumes_from(one)?;
+            state.volume_report(node, report);
+        }
         Record::Service(service) => state.service(service_from(service)?),
         Record::Task(task) => state.task(task_from(task)?),
         Record::Request(request) => {
@@ -145,6 +142,24 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::End(_) => return Err(CodecError::Range { field: "end" }),
     }
+    Ok(())
+}
+
+fn restore_start(start: &stored::SnapshotStart, state: &mut Restoring) -> Result<(), CodecError> {
+    let clock = Timestamp::from_nanos(start.clock);
+    state.clock(start.index, clock, Epoch(start.epoch));
+    // Written before they were there, they are those of no rotation.
+    let wanted = start.wanted_epoch.max(start.epoch);
+    let oldest = if start.oldest_epoch == 0 { 1 } else { start.oldest_epoch };
+    state.epochs(Epoch(wanted), Epoch(oldest));
+    let since = |index: u64| Some(index).filter(|index| *index != 0);
+    let pending_actions = PendingActions {
+        key_after_loss: since(start.key_after_loss),
+        key_after_lock: since(start.key_after_lock),
+        manager_token: since(start.manager_token),
+        root_rotation: since(start.root_rotation),
+    };
+    state.pending_actions(digest_from(&start.key_digest)?, pending_actions);
     Ok(())
 }
 

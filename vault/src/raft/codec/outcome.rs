@@ -7,7 +7,7 @@ use vault_core::name::SecretName;
 use vault_core::versioned::VersionRef;
 
 use super::common::{versions_from, versions_to};
-use super::{CodecError, access, needed, root, token};
+use super::{CodecError, access, delivery, needed, root, token};
 
 pub(in crate::raft) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
     let outcome = match outcome {
@@ -16,6 +16,7 @@ pub(in crate::raft) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
             Stored::Created(stored::Names { names: ids.iter().map(ObjectId::to_string).collect() })
         }
         Outcome::Rotated(versions) => Stored::Rotated(versions_to(versions)),
+        Outcome::RolledBack(steps) => Stored::RolledBack(delivery::rolled_back_to(steps)),
         Outcome::Refused(refusal) => Stored::Refused(refusal_to(refusal)),
     };
     stored::Outcome { outcome: Some(outcome) }
@@ -32,6 +33,7 @@ pub(in crate::raft) fn outcome_from(
             Outcome::Created(ids.collect::<Result<_, _>>()?)
         }
         Stored::Rotated(rotated) => Outcome::Rotated(versions_from(rotated)?),
+        Stored::RolledBack(steps) => Outcome::RolledBack(delivery::rolled_back_from(steps)?),
         Stored::Refused(refusal) => Outcome::Refused(refusal_from(refusal)?),
     })
 }

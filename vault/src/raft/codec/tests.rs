@@ -4,6 +4,7 @@ mod access;
 mod bounds;
 mod caller;
 mod cluster;
+mod delivery;
 mod root;
 mod services;
 mod tokens;
@@ -346,6 +347,7 @@ fn every_payload_reads_as_it_was_written_and_is_written_as_it_always_was() {
         .into_iter()
         .chain(later_actions())
         .chain(node_actions())
+        .chain(delivery::actions())
         .chain(root::actions())
         .chain(services::actions());
     let commands = commands.map(|(name, action)| (name, payload(action)));

@@ -1,5 +1,6 @@
 //! The local Docker Engine: what is asked of it. It decides nothing.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,6 +18,20 @@ pub(crate) const NODE_LABEL: &str = "com.docker.swarm.node.id";
 pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// Waits before it asks again.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
+
+/// How long a container may take to stop and start, its own grace period included.
+const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// A container that has volumes of one driver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct VolumeUser {
+    pub id: String,
+    pub name: String,
+    pub volumes: Vec<String>,
+    /// As the engine says it: `running`, `exited` and so on.
+    pub state: String,
+    pub labels: Value,
+}
 
 /// The way to it.
 #[derive(Debug, Clone)]
@@ -43,7 +58,7 @@ impl Engine {
     }
 
     /// Sends a signal to the first process of a container. One that is over is not to be signalled.
-    pub(super) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
+    pub(crate) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
         self.local.ask(Method::POST, &path, None).await.map(drop)
     }
@@ -75,19 +90,37 @@ impl Engine {
         }
     }
 
-    /// Who has volumes of a driver now: the names of the volume and of a running container. An engine that is asked for them
-    /// loads the driver, and a Docker Swarm places containers with such volumes only where it is loaded.
-    pub(crate) async fn users_of(&self, driver: &str) -> Result<Vec<(String, String)>, LocalError> {
+    /// Returns the engine's description of a container.
+    pub(crate) async fn inspect(&self, container: &str) -> Result<Value, LocalError> {
+        self.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await
+    }
+
+    /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
+    pub(crate) async fn order(&self, container: &str, verb: &str) -> Result<(), LocalError> {
+        let path = format!("/containers/{container}/{verb}");
+        self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
+    }
+
+    /// Lists the containers, running or not, that have volumes of a driver.
+    ///
+    /// Asking makes the engine load the driver, and Docker Swarm places containers with such
+    /// volumes only where it is loaded. `expected` names volumes that it may fail to list.
+    pub(crate) async fn users_of(
+        &self,
+        driver: &str,
+        expected: &[String],
+    ) -> Result<Vec<VolumeUser>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", quoted(&filters));
         let known = self.local.ask(Method::GET, &path, None).await?;
         let known = known["Volumes"].as_array().into_iter().flatten();
-        let names: Vec<&str> = known.filter_map(|volume| volume["Name"].as_str()).collect();
+        let known = known.filter_map(|volume| volume["Name"].as_str());
+        let names: BTreeSet<&str> = known.chain(expected.iter().map(String::as_str)).collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
         let filters = json!({"volume": names}).to_string();
-        let path = format!("/containers/json?filters={}", quoted(&filters));
+        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
         Ok(users(&self.local.ask(Method::GET, &path, None).await?, driver))
     }
 
@@ -114,20 +147,23 @@ impl Engine {
     }
 }
 
-/// The volumes of a driver in a list of containers, each with the name of the container.
-fn users(containers: &Value, driver: &str) -> Vec<(String, String)> {
-    let mut users = Vec::new();
-    for container in containers.as_array().into_iter().flatten() {
-        let names = container["Names"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        // Others have a link to it, which is a name behind theirs.
+/// Finds the containers in a list that have volumes of a driver.
+fn users(containers: &Value, driver: &str) -> Vec<VolumeUser> {
+    let user = |container: &Value| {
+        let names = container["Names"].as_array()?.iter().filter_map(Value::as_str);
+        // A link from another container is a second name, below that container's.
         let mut names = names.filter_map(|name| name.strip_prefix('/'));
-        let name = names.find(|name| !name.contains('/')).unwrap_or_default();
-        let mounts = container["Mounts"].as_array().into_iter().flatten();
-        let volumes = mounts.filter(|mount| mount["Driver"] == driver);
-        let volumes = volumes.filter_map(|mount| mount["Name"].as_str());
-        users.extend(volumes.map(|volume| (volume.to_owned(), name.to_owned())));
-    }
-    users
+        let mounts = container["Mounts"].as_array()?.iter().filter(|one| one["Driver"] == driver);
+        let user = VolumeUser {
+            id: container["Id"].as_str()?.to_owned(),
+            name: names.find(|name| !name.contains('/'))?.to_owned(),
+            volumes: mounts.filter_map(|one| one["Name"].as_str()).map(str::to_owned).collect(),
+            state: container["State"].as_str()?.to_owned(),
+            labels: container["Labels"].clone(),
+        };
+        Some(user).filter(|user| !user.volumes.is_empty())
+    };
+    containers.as_array().into_iter().flatten().filter_map(user).collect()
 }
 
 #[cfg(test)]
@@ -140,13 +176,14 @@ mod tests {
         let other = json!({"Type": "volume", "Name": "data", "Driver": "local"});
         let bind = json!({"Type": "bind", "Source": "/srv"});
         let containers = json!([
-            {"Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
-            {"Names": ["/none"], "Mounts": [bind, other]},
-            {"Names": ["/api"], "Mounts": [ours]},
+            {"Id": "1", "State": "running", "Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
+            {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, other]},
+            {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [ours]},
         ]);
-        let expected = [("shop", "web.1.x"), ("shop", "api")];
-        let expected = expected.map(|(volume, name)| (volume.to_owned(), name.to_owned()));
-        assert_eq!(users(&containers, "coffer"), expected);
+        let found = users(&containers, "coffer");
+        let found: Vec<_> =
+            found.iter().map(|one| (one.name.as_str(), one.volumes.concat())).collect();
+        assert_eq!(found, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
         assert!(users(&Value::Null, "coffer").is_empty());
     }
 }

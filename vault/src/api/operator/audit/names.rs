@@ -26,7 +26,7 @@ pub(super) struct Names {
     silent: Vec<Holder>,
 }
 
-fn rights(nodes: &Nodes, state: &State) -> Rights {
+pub(super) fn rights(nodes: &Nodes, state: &State) -> Rights {
     nodes.reader.as_ref().map(|reader| reader.rights_in(state)).unwrap_or_default()
 }
 
@@ -40,7 +40,7 @@ fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
         .or_else(|| state.configs().get(id).map(|one| ("config", one.name.to_string())))
         .or_else(|| state.services().get(id).map(|one| ("service", one.spec.name.to_string())))
         .or_else(|| state.node(NodeId::from(id)).map(|one| ("node", one.hostname.clone())))?;
-    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name })
+    Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
 }
 
 impl Names {
@@ -76,7 +76,8 @@ impl Names {
                     Some(known) => Some(known),
                     None => self.removed(nodes, &object.id).await,
                 };
-                known.inspect(|known| known.clone_into(object));
+                (object.kind, object.name) =
+                    known.map(|one| (one.kind, one.name)).unwrap_or_default();
             }
             if !may_see(&rights, object) {
                 (object.kind, object.name) = Default::default();

@@ -1,6 +1,6 @@
 //! One question about the records: what it asks for, and the sending of its answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::v1;
@@ -8,13 +8,14 @@ use proto::v1::audit_answer::Answer;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
-use vault_core::access::CALLS;
+use vault_core::access::{CALLS, Kind, Verb};
 use vault_core::audit::Log;
 use vault_core::id::ObjectId;
 use vault_core::limits::PAGE_DEFAULT;
+use vault_core::service::Service;
 
 use super::merge::{Merge, Source};
-use super::names::Names;
+use super::names::{Names, rights};
 use super::nodes::{Holder, Nodes, SELF};
 use crate::audit::OPEN_CALL;
 use crate::client::audit::OPENS;
@@ -66,8 +67,27 @@ impl Query {
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
             Self { nodes, names, merge, only, logs, filter, limit, follow: asked.follow };
+        query.merge.told = query.blind_spots().into_iter().map(Answer::Notice).collect();
         query.find_sources(&asked.after.unwrap_or_default().numbers.into_iter().collect());
         Ok(query)
+    }
+
+    /// Returns the present readers of the requested objects whose opens are not recorded.
+    fn blind_spots(&self) -> BTreeSet<String> {
+        let state = self.nodes.state();
+        let rights = rights(&self.nodes, &state);
+        let objects = self.filter.objects.iter().filter(|_| self.logs.contains(&OPENS));
+        let objects = objects.filter_map(|id| ObjectId::parse(id).ok());
+        let readers = objects.flat_map(|id| state.readers_of(id).map(move |service| (service, id)));
+        let explain = |(service, object): (&Service, _)| {
+            let spots = state.audit_blind_spots(service, object);
+            if spots.is_empty() || rights.may(Verb::See, Kind::Service, service.spec.name.as_str())
+            {
+                return spots;
+            }
+            ["opens by a service that you may not see are not recorded".to_owned()].into()
+        };
+        readers.flat_map(explain).collect()
     }
 
     /// Takes up nodes that joined, and lets go of those that left.
@@ -243,7 +263,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     };
     let numbers: Vec<u16> = match text {
         "open" => vec![OPEN_CALL],
-        "audit" => vec![0],
+        "audit" | "canary" => vec![0],
         _ => CALLS
             .iter()
             .filter(|(_, _, path, _)| is_meant(path))

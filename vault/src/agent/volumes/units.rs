@@ -1,0 +1,134 @@
+//! Asks systemd about units, and restarts them.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Stdio};
+
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use super::{RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
+
+/// The entry in a unit's `Environment=` by which it asks for restarts.
+const OPT_IN: &str = "COFFER_ON_ROTATION=restart";
+const PROPERTIES: &str = "--property=Id,ActiveState,SubState,InvocationID,Type,Job,Environment";
+
+/// The state of a unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of a unit")]
+pub(super) struct Unit {
+    pub is_active: bool,
+    /// Set if it has no process that could hold a credential.
+    pub is_stopped: bool,
+    pub has_failed: bool,
+    /// Changes with each start.
+    pub invocation: String,
+    pub has_job: bool,
+    pub wants_restart: bool,
+}
+
+/// Returns the states of these units, by name.
+pub(super) async fn show(units: Vec<String>) -> Result<BTreeMap<String, Unit>, String> {
+    Ok(parse(&systemctl(&["show", PROPERTIES], units).await?))
+}
+
+fn parse(output: &str) -> BTreeMap<String, Unit> {
+    let unit = |block: &str| {
+        let properties: BTreeMap<_, _> =
+            block.lines().filter_map(|line| line.split_once('=')).collect();
+        let get = |name| properties.get(name).copied().unwrap_or_default();
+        let has_opted_in = get("Environment").split(' ').any(|entry| entry == OPT_IN);
+        let unit = Unit {
+            is_active: get("ActiveState") == "active",
+            is_stopped: ["inactive", "failed"].contains(&get("ActiveState"))
+                || get("SubState").starts_with("auto-restart"),
+            has_failed: get("ActiveState") == "failed",
+            invocation: get("InvocationID").to_owned(),
+            has_job: !get("Job").is_empty(),
+            // Restarting a one-shot unit would do its work a second time.
+            wants_restart: has_opted_in && get("Type") != "oneshot",
+        };
+        (get("Id").to_owned(), unit)
+    };
+    output.split("\n\n").map(unit).collect()
+}
+
+async fn state(name: &str) -> Result<Unit, String> {
+    let unit = show(vec![name.to_owned()]).await?.remove(name);
+    unit.ok_or_else(|| "systemd does not know it".to_owned())
+}
+
+/// Restarts a unit if it runs, and waits until it has stayed up for a while.
+pub(super) async fn restart(name: String) -> Result<(), String> {
+    order("try-restart", name).await
+}
+
+/// Starts a unit if it is still in the failed state in which a restart left it.
+pub(super) async fn revive(name: String) -> Result<(), String> {
+    if !state(&name).await.is_ok_and(|unit| unit.has_failed && unit.wants_restart) {
+        return Ok(());
+    }
+    // It may have reached its start limit.
+    systemctl(&["reset-failed"], vec![name.clone()]).await?;
+    order("start", name).await
+}
+
+async fn order(verb: &str, name: String) -> Result<(), String> {
+    let before = state(&name).await?.invocation;
+    systemctl(&[verb, "--no-block"], vec![name.clone()]).await?;
+    let (deadline, mut started) = (Instant::now() + RESTART_TIMEOUT, None);
+    while Instant::now() < deadline {
+        let now = state(&name).await?;
+        match &started {
+            // It was not running, so there was nothing to restart.
+            None if !now.has_job
+                && now.is_stopped
+                && ["", &before].contains(&now.invocation.as_str()) =>
+            {
+                return Ok(());
+            }
+            None if now.has_job => {}
+            None if now.is_active => started = Some((now.invocation, Instant::now())),
+            None if !now.is_stopped => {}
+            Some((invocation, since)) if !now.is_stopped && now.invocation == *invocation => {
+                if since.elapsed() >= RESTART_SETTLE {
+                    return Ok(());
+                }
+            }
+            None | Some(_) => return Err(format!("it exited; see: journalctl -u {name}")),
+        }
+        sleep(RESTART_CHECK_EVERY).await;
+    }
+    Err(format!("it did not start within {} s", RESTART_TIMEOUT.as_secs()))
+}
+
+/// Runs `systemctl`, whose calls to systemd have a timeout of their own.
+async fn systemctl(args: &[&str], units: Vec<String>) -> Result<String, String> {
+    let mut command = Command::new("systemctl");
+    command.args(args).arg("--").args(units).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    let output =
+        spawn_blocking(move || command.output()).await.map_err(|error| error.to_string())?;
+    let output = output.map_err(|error| format!("cannot run systemctl: {error}"))?;
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("systemctl failed: {}", error.lines().next().unwrap_or_default()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_long_running_units_that_opt_in_want_restarts() {
+        for (properties, expected) in [
+            ("Type=exec\nEnvironment=A=1 COFFER_ON_ROTATION=restart", true),
+            ("Type=oneshot\nEnvironment=COFFER_ON_ROTATION=restart", false),
+            ("Type=exec\nEnvironment=NO_COFFER_ON_ROTATION=restart", false),
+            ("Type=exec\nEnvironment=", false),
+        ] {
+            let units = parse(&format!("Id=other\n\n{properties}\nId=shop.service\n"));
+            assert_eq!(units["shop.service"].wants_restart, expected, "{properties}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Describes who holds which version, as far as the caller may see.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::v1;
+use vault_core::access::{Kind, Rights, Verb};
+use vault_core::canary::CanaryResult;
+use vault_core::limits::HOLDERS_SHOWN_MAX;
+use vault_core::service::Service;
+use vault_core::state::{Holding, Lag, State};
+use vault_core::task::Held;
+use vault_core::versioned::{Class, Versioned};
+use vault_core::volume::HolderKind;
+
+use crate::api::convert::{HIDDEN, nanos};
+
+/// The most containers and units in one answer.
+const CONSUMERS_SHOWN_MAX: usize = 10_000;
+/// The most versions that are listed for all consumers or tasks of one answer.
+pub(super) const HELD_SHOWN_MAX: usize = 20_000;
+
+/// Adds all holders, the ones that lag, and the canary to the description of one object.
+///
+/// Holders in services that the caller may not see are counted without their names, because
+/// people disable an old password once no holder is left.
+pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value: &mut v1::Value) {
+    let holdings = state.holdings(object);
+    let sees = |service: &str| rights.may(Verb::See, Kind::Service, service);
+    let mut counted: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
+    for Holding { version, kind, service, .. } in &holdings {
+        let service = if sees(service) { service.as_str() } else { HIDDEN };
+        let new = || v1::Holder {
+            version: *version,
+            service: service.to_owned(),
+            ..v1::Holder::default()
+        };
+        let holder = counted.entry((*version, service)).or_insert_with(new);
+        holder.is_volume |= *kind == HolderKind::Volume && service != HIDDEN;
+        *match kind {
+            HolderKind::Task | HolderKind::Volume => &mut holder.tasks,
+            HolderKind::Container => &mut holder.containers,
+            HolderKind::Unit => &mut holder.units,
+        } += 1;
+    }
+    let lagging = holdings.iter().filter_map(|one| lagging(state, one, sees(&one.service)));
+    let failed = state.readers_of(object.id).filter_map(|service| {
+        let name = service.spec.name.as_str();
+        let reason = state.restart_failure(name)?;
+        let (name, reason) = if sees(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
+        let (holder, reason) = (format!("volume {name}"), Lag::RestartFailed(reason).to_string());
+        Some(v1::LaggingHolder { version: 0, holder, reason, has_failed: true })
+    });
+    value.lagging = failed.chain(lagging).take(HOLDERS_SHOWN_MAX).collect();
+    let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
+    let nodes = holdings.iter().map(|one| one.node).chain(readers).collect();
+    value.blind_spots = state.holder_blind_spots(nodes, |one| one.has(object.id));
+    if counted.len() > HOLDERS_SHOWN_MAX {
+        value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
+    }
+    value.holders = counted.into_values().take(HOLDERS_SHOWN_MAX).collect();
+    value.canary = canary(state, rights, object);
+}
+
+fn lagging(state: &State, holding: &Holding, is_seen: bool) -> Option<v1::LaggingHolder> {
+    let Holding { version, kind, name, node, lag, .. } = holding;
+    let (holder, reason) = match lag.as_ref()? {
+        lag if is_seen => (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string()),
+        _ => (format!("a {kind}"), "it belongs to a service that you may not see".to_owned()),
+    };
+    Some(v1::LaggingHolder { version: *version, holder, reason, has_failed: false })
+}
+
+fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Canary> {
+    if let Some(version) = object.tried() {
+        return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
+    }
+    let last = state.canary_outcome(object.id)?;
+    let reason = match &last.result {
+        // It may quote a command, or the output of a health check.
+        CanaryResult::Failed(failure)
+            if failure.service.is_empty()
+                || rights.may(Verb::Read, Kind::Service, &failure.service) =>
+        {
+            failure.reason.clone()
+        }
+        CanaryResult::Failed(_) => "a service that you may not read failed with it".to_owned(),
+        CanaryResult::Passed | CanaryResult::Aborted => String::new(),
+    };
+    let (state, ended_at) = (last.result.word().to_owned(), nanos(last.ended_at));
+    Some(v1::Canary { version: last.version, state, reason, ended_at })
+}
+
+/// Names versions, without the names of objects that the caller may not see.
+pub(super) fn held_versions(state: &State, rights: &Rights, held: &[Held]) -> Vec<v1::HeldVersion> {
+    let describe = |held: &Held| {
+        let name = [Class::Secret, Class::Config].into_iter().find_map(|class| {
+            let name = state.of_class(class).get(held.object)?.name.as_str();
+            rights.may(Verb::See, class, name).then_some(name)
+        });
+        let (id, name) = (held.object.to_string(), name.unwrap_or_default().to_owned());
+        v1::HeldVersion { id, name, version: held.version }
+    };
+    held.iter().map(describe).collect()
+}
+
+/// Describes the containers and units of a volume.
+pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::VolumeStatus {
+    let name = service.spec.name.as_str();
+    let running = state.nodes_running(service);
+    let is_unserved = |node: &&_| !state.volume_report(**node).is_some_and(|one| one.serves_docker);
+    let unserved: BTreeSet<_> =
+        running.iter().filter(is_unserved).map(|node| state.node_name(*node)).collect();
+    let nodes = state.volume_uses(name).map(|(node, _)| node).chain(running).collect();
+    let mut status = v1::VolumeStatus {
+        consumers: Vec::new(),
+        blind_spots: state.holder_blind_spots(nodes, |one| one.volume == name),
+        unserved_nodes: unserved.into_iter().collect(),
+        restart_failure: state.restart_failure(name).unwrap_or_default(),
+    };
+    let mut versions = 0;
+    let uses = state.volume_uses(name);
+    for (node, consumer) in
+        uses.flat_map(|(node, one)| one.consumers.iter().map(move |its| (node, its)))
+    {
+        versions += consumer.held.len();
+        if status.consumers.len() >= CONSUMERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
+            status
+                .blind_spots
+                .push(format!("only {} consumers are listed", status.consumers.len()));
+            break;
+        }
+        status.consumers.push(v1::VolumeConsumer {
+            node_hostname: state.node_name(node),
+            kind: consumer.kind.to_string(),
+            name: consumer.name.clone(),
+            held: held_versions(state, rights, &consumer.held),
+            on_rotation: consumer.on_rotation.to_string(),
+        });
+    }
+    status
+}

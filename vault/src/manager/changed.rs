@@ -1,0 +1,34 @@
+//! The result of a change.
+
+use vault_core::command::{Outcome, RolledBack};
+use vault_core::id::ObjectId;
+
+use super::CallError;
+
+/// The effects of an applied command.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Changed {
+    /// The log index of the change.
+    pub index: u64,
+    /// The objects that were created or changed.
+    pub objects: Vec<ObjectId>,
+    /// The numbers of new versions, in the same order.
+    pub numbers: Vec<u32>,
+    /// The effects of a rollback, in the same order.
+    pub rolled_back: Vec<RolledBack>,
+}
+
+impl Changed {
+    /// Converts the outcome of the command at `index`. A refusal becomes an error.
+    pub(super) fn of(index: u64, outcome: Outcome) -> Result<Self, CallError> {
+        let mut changed = Self { index, ..Self::default() };
+        match outcome {
+            Outcome::Done => {}
+            Outcome::Created(objects) => changed.objects = objects,
+            Outcome::Rotated(all) => (changed.objects, changed.numbers) = all.into_iter().unzip(),
+            Outcome::RolledBack(steps) => changed.rolled_back = steps,
+            Outcome::Refused(refusal) => return Err(refusal.into()),
+        }
+        Ok(changed)
+    }
+}

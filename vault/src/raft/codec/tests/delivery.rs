@@ -1,0 +1,44 @@
+//! The commands that end canaries and report volumes.
+
+use vault_core::canary::{Decision, Failure};
+use vault_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+
+use super::{Action, Class, NodeId, ObjectId, held};
+
+fn report() -> VolumeReport {
+    let consumer =
+        |(kind, on_rotation)| Consumer { kind, name: "web".into(), held: held(), on_rotation };
+    let kinds = [
+        (HolderKind::Unit, OnRotation::Restart),
+        (HolderKind::Container, OnRotation::Signal),
+        (HolderKind::Container, OnRotation::Nothing),
+    ];
+    let volume = |restart| VolumeUse {
+        volume: "shop".into(),
+        shown: held(),
+        consumers: kinds.map(consumer).into(),
+        restart,
+    };
+    let restarts = [Restart::Idle, Restart::Wanted, Restart::Granted, Restart::Failed("x".into())];
+    VolumeReport {
+        serves_docker: true,
+        tasks_unaudited: false,
+        volumes_unaudited: true,
+        blind_spot: "cannot ask Docker".into(),
+        volumes: restarts.map(volume).into(),
+    }
+}
+
+pub(super) fn actions() -> Vec<(&'static str, Action)> {
+    let end = |failure| {
+        let targets = vec![(ObjectId::from_entropy([4; 17]), 2)];
+        Action::EndCanary(Box::new(Decision { class: Class::Config, targets, failure }))
+    };
+    let failure = Failure { service: "web".into(), reason: "it exited".into() };
+    let node = NodeId::from_entropy([2; 17]);
+    vec![
+        ("canary-passed", end(None)),
+        ("canary-failed", end(Some(failure))),
+        ("report-volumes", Action::ReportVolumes(node, Box::new(report()))),
+    ]
+}
