@@ -91,6 +91,7 @@ pub(crate) use proto::v1::ControllerState;
 pub(crate) use proto::v1::ManagerState;
 pub(crate) use proto::v1::StatusResponse;
 pub(crate) use proto::v1::Warning;
+pub(crate) use proto::v1::{RollbackStep, VolumeConsumer, VolumeStatus};
 pub(crate) use reading::ReadSecret;
 pub(crate) use services::LogLines;
 pub(crate) use streams::Answers;
@@ -240,11 +241,17 @@ impl Client {
         &self,
         advertise_addr: String,
         autolock: bool,
+        volumes: bool,
         settings: &SwarmSettingsArgs,
     ) -> Result<Initialized, CallError> {
         let settings = Some(swarm_settings(settings));
-        let request =
-            v1::InitRequest { advertise_addr, autolock, settings, ..v1::InitRequest::default() };
+        let request = v1::InitRequest {
+            advertise_addr,
+            autolock,
+            volumes,
+            settings,
+            ..v1::InitRequest::default()
+        };
         initialized(self.ask(self.swarm().init(request)).await?, autolock)
     }
 

@@ -11,6 +11,7 @@ use std::num::NonZeroU64;
 use zeroize::Zeroizing;
 
 use crate::plaintext::Plaintext;
+pub(crate) use proto::v1::{Canary, Holder, LaggingHolder};
 pub(crate) use task::LogLine;
 pub(crate) use task::Task;
 pub(crate) use vault_core::task::TaskState;
@@ -187,10 +188,22 @@ pub(crate) struct Versioned {
     pub(crate) driver: String,
     /// Oldest first; empty in a list.
     pub(crate) versions: Vec<Version>,
-    /// Whose tasks hold which version, by version.
+    /// Who holds which version: one entry for each version and service.
     pub(crate) holders: Vec<Holder>,
+    pub(crate) rollout: Rollout,
     /// A config's current value. No call ever answers with a secret's.
     pub(crate) data: Vec<u8>,
+}
+
+/// How far an object's versions have spread. Empty in a list.
+#[derive(Default)]
+pub(crate) struct Rollout {
+    pub(crate) current: u32,
+    /// The running canary, or else the last one.
+    pub(crate) canary: Option<Canary>,
+    pub(crate) lagging: Vec<LaggingHolder>,
+    /// Reasons why holders may be missing.
+    pub(crate) blind_spots: Vec<String>,
 }
 
 /// What new objects have in common.
@@ -204,13 +217,6 @@ pub(crate) struct Traits {
     pub(crate) driver: String,
     /// Seconds; 0 for never.
     pub(crate) driver_refresh: u32,
-}
-
-/// Tasks of one service that hold one version.
-pub(crate) struct Holder {
-    pub(crate) version: u32,
-    pub(crate) service: String,
-    pub(crate) tasks: u64,
 }
 
 /// What is known of one value.

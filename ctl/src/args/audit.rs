@@ -26,11 +26,17 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Show who read a secret or config: people, programs, and the tasks of all nodes; and who gave it to a service
+    /// Summarize who read a secret or config, by reader and version: people, programs, tasks,
+    /// containers and units; and who gave it to a service
+    ///
+    /// Covers all records unless you pass --since, and says what could not be recorded.
     #[command(after_help = "Example:\n  coffer audit reads db-password --since 7d")]
     Reads {
         /// Its name or ID; it may have been removed since
         name: String,
+        /// List the records instead of a summary. Implied by -n, -f and --cursor-file
+        #[arg(long)]
+        records: bool,
         #[command(flatten)]
         query: QueryArgs,
     },
@@ -62,7 +68,7 @@ pub(crate) enum AuditCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct QueryArgs {
-    /// Show all records within a time (7d) or since a moment (2026-01-02T15:04:05Z). Without it, the last 100
+    /// Show all records within a time (7d) or since a moment (2026-01-02T15:04:05Z). Without it, the last 100; for 'reads', all
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub(crate) since: Option<Moment>,
     /// Leave out what is newer than a time or moment

@@ -14,6 +14,9 @@ pub(crate) struct JoinArgs {
     /// Whether tasks are placed on this node: active, pause, drain
     #[arg(long, value_name = "STATE", default_value = "active")]
     pub(crate) availability: String,
+    /// Serve volumes of secrets to this node's Docker Engine, also after restarts
+    #[arg(long)]
+    pub(crate) volumes: bool,
     /// A manager's address
     #[arg(value_name = "HOST:PORT")]
     pub(crate) remote: String,

@@ -97,9 +97,16 @@ pub(crate) enum ValueCommand {
         #[arg(value_name = "SECRET[@VERSION]", required = true)]
         targets: Vec<String>,
     },
-    /// Roll back to the previous version. Several can change together
+    /// Abort a running canary, or else go back to the previous version. Several can change together
     #[command(after_help = "Example:\n  coffer secret rollback db-user db-password")]
     Rollback {
+        /// Wait until every task, container and unit has that version; otherwise name the ones that
+        /// lag, and exit with 1
+        #[arg(long)]
+        wait: bool,
+        /// How long to wait for the holders
+        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
+        timeout: u64,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
@@ -181,15 +188,26 @@ pub(crate) struct ContentArgs {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RotateArgs {
     /// Activate the new versions immediately; 'false' leaves them pending
     #[arg(long, value_name = "true|false", default_value_t = true, default_missing_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub(crate) activate: bool,
-    /// Have N tasks of each service read the new versions first. Once they have done well for the time that their service watches
-    /// updates for, all tasks do; if one fails, none does
+    /// Give the new versions to N tasks of each service first, and wait. If they stay up for their
+    /// service's --update-monitor time, all tasks follow. If one fails, all go back and the exit status is 1
     #[arg(long, value_name = "N", conflicts_with = "activate")]
     pub(crate) canary: Option<NonZeroU8>,
+    /// Do not wait for the outcome of the canary
+    #[arg(short, long, requires = "canary")]
+    pub(crate) detach: bool,
+    /// Wait until every task, container and unit has the new version; otherwise name the ones that
+    /// lag, and exit with 1
+    #[arg(long, conflicts_with_all = ["activate", "detach"])]
+    pub(crate) wait: bool,
+    /// How long to wait for the canary and the holders
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
+    pub(crate) timeout: u64,
     /// A label of your own for the new versions, such as the date
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) label: String,

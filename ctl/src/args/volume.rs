@@ -11,7 +11,7 @@ use crate::grant::GrantRequest;
 pub(crate) enum VolumeCommand {
     /// Create a volume on all nodes: secrets that any container can mount
     ///
-    /// For Docker, the nodes need cofferd --volumes (COFFERD_VOLUMES=1). Every container that mounts the volume reads all of it, and so can whoever may use a
+    /// For Docker, the nodes need the driver: 'coffer swarm init --volumes', 'join --volumes', or COFFERD_VOLUMES=1. Every container that mounts the volume reads all of it, and so can whoever may use a
     /// node's Docker Engine.
     #[command(after_help = "Examples:\n  coffer volume create shop --secret db-password\n  \
                             coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\n\
@@ -33,10 +33,10 @@ pub(crate) enum VolumeCommand {
         #[arg(long)]
         format: Option<String>,
     },
-    /// List the running containers that read volumes, on all nodes, and which versions they read
+    /// List the running containers and systemd units that use volumes, and the versions that they hold
     #[command(after_help = "Examples:\n  coffer volume ps\n  coffer volume ps shop")]
     Ps {
-        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}: {{.Container}}'
+        /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}: {{.Name}}'
         #[arg(long)]
         format: Option<String>,
         /// Only these
@@ -46,7 +46,7 @@ pub(crate) enum VolumeCommand {
     /// Remove volumes: their secrets are taken away on all nodes
     #[command(visible_alias = "remove", after_help = "Example:\n  coffer volume rm shop")]
     Rm {
-        /// Even if containers read it, or a node does not say whether they do
+        /// Even if containers or units use it, or a node cannot tell
         #[arg(short, long)]
         force: bool,
         #[arg(value_name = "VOLUME", required = true)]

@@ -48,6 +48,9 @@ impl Client {
 /// `OK`, `NotFound` and so on.
 pub(crate) fn outcome(record: &AuditRecord) -> String {
     match Code::from_i32(record.outcome.cast_signed()) {
+        Code::Ok if record.open.as_ref().is_some_and(|open| !open.gap.is_empty()) => {
+            "Gap".to_owned()
+        }
         Code::Ok => "OK".to_owned(),
         code => format!("{code:?}"),
     }

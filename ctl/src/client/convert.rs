@@ -13,6 +13,7 @@ use crate::objects::LogLine;
 use crate::objects::Machine;
 use crate::objects::Meta;
 use crate::objects::Node;
+use crate::objects::Rollout;
 use crate::objects::Task;
 use crate::objects::TaskState;
 use crate::objects::Version;
@@ -104,14 +105,31 @@ pub(super) fn versioned(wire: v1::Value) -> Result<Versioned, CallError> {
         template_driver: spec.template_driver,
         driver: spec.driver,
         versions: wire.versions.into_iter().map(version).collect(),
-        holders: wire.holders.into_iter().map(holder).collect(),
+        holders: merged(wire.holders),
+        rollout: Rollout {
+            current: wire.current,
+            canary: wire.canary,
+            lagging: wire.lagging,
+            blind_spots: wire.blind_spots,
+        },
         data: wire.data,
     })
 }
 
-fn holder(wire: v1::Holder) -> Holder {
-    let v1::Holder { version, service, tasks } = wire;
-    Holder { version, service, tasks }
+/// Adds up the entries of each version and service.
+fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
+    holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
+    holders.dedup_by(|next, kept| {
+        let is_same = (next.version, &next.service) == (kept.version, &kept.service);
+        if is_same {
+            kept.tasks = kept.tasks.saturating_add(next.tasks);
+            kept.containers = kept.containers.saturating_add(next.containers);
+            kept.units = kept.units.saturating_add(next.units);
+            kept.is_volume |= next.is_volume;
+        }
+        is_same
+    });
+    holders
 }
 
 fn version(wire: v1::Version) -> Version {

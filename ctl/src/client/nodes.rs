@@ -43,10 +43,12 @@ impl Client {
         token: String,
         advertise_addr: String,
         state: &str,
+        volumes: bool,
     ) -> Result<Joined, CallError> {
         let availability = availability(state).into();
         let listen_addr = String::new();
-        let request = v1::JoinRequest { remote, token, advertise_addr, availability, listen_addr };
+        let request =
+            v1::JoinRequest { remote, token, advertise_addr, availability, listen_addr, volumes };
         let mut swarm = self.swarm();
         let answer = self.ask_within(JOIN_DEADLINE, swarm.join(request)).await?;
         let role = match answer.role() {

@@ -21,6 +21,7 @@ use super::Client;
 use super::convert;
 use super::not_understood;
 use crate::chance;
+use crate::client::RollbackStep;
 use crate::codec::Wipe;
 use crate::codec::Wiped;
 use crate::codec::WipingCodec;
@@ -153,14 +154,19 @@ impl Client {
         self.change(class, "Activate", v1::ActivateValuesRequest { values }).await
     }
 
-    /// Makes the versions before the current ones current again, of all or none.
+    /// Rolls back all objects or none, and returns what happened to each.
     pub(crate) async fn rollback_secrets(
         &self,
         class: Class,
         references: &[String],
-    ) -> Result<(), CallError> {
-        let references = references.to_vec();
-        self.change(class, "Rollback", v1::RollbackValuesRequest { references }).await
+    ) -> Result<Vec<RollbackStep>, CallError> {
+        let request = v1::RollbackValuesRequest { references: references.to_vec() };
+        let answer: v1::RollbackValuesResponse = self.call(class, "Rollback", request).await?;
+        if answer.steps.len() == references.len() {
+            Ok(answer.steps)
+        } else {
+            Err(not_understood("it does not say what was rolled back"))
+        }
     }
 
     pub(crate) async fn destroy_version(

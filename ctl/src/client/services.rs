@@ -17,6 +17,7 @@ use super::convert;
 use super::filled;
 use super::not_understood;
 use crate::chance;
+use crate::client::VolumeStatus;
 use crate::limits::PAGES_MAX;
 use crate::objects::LogLine;
 use crate::objects::Task;
@@ -55,10 +56,11 @@ impl Client {
         filled(answer.id, "the service's ID")
     }
 
+    /// Lists all services, the ones that are volumes included.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let (mut found, mut after) = (Vec::new(), String::new());
         for _ in 0..PAGES_MAX {
-            let request = v1::ListServicesRequest { limit: 0, after };
+            let request = v1::ListServicesRequest { limit: 0, after, with_volumes: true };
             let page = self.ask(self.services().list_services(request)).await?;
             for wire in page.services {
                 found.push(service(wire)?);
@@ -75,6 +77,12 @@ impl Client {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
         let answer = self.ask(self.services().inspect_service(request)).await?;
         service(answer.service.ok_or_else(|| not_understood("the service is missing"))?)
+    }
+
+    /// Returns the containers and units of a volume.
+    pub(crate) async fn volume_status(&self, reference: &str) -> Result<VolumeStatus, CallError> {
+        let request = v1::InspectServiceRequest { reference: reference.to_owned() };
+        Ok(self.ask(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
     }
 
     /// A service and its tasks, at once and after each change.
@@ -128,7 +136,16 @@ impl Client {
     }
 
     pub(crate) async fn remove_service(&self, reference: &str) -> Result<(), CallError> {
-        let request = v1::RemoveServiceRequest { reference: reference.to_owned() };
+        self.remove_volume(reference, false).await
+    }
+
+    /// Removes a service. If it is a volume that is in use, only with `force`.
+    pub(crate) async fn remove_volume(
+        &self,
+        reference: &str,
+        force: bool,
+    ) -> Result<(), CallError> {
+        let request = v1::RemoveServiceRequest { reference: reference.to_owned(), force };
         self.ask(self.services().remove(request)).await.map(|_| ())
     }
 

@@ -1,6 +1,7 @@
 //! `coffer audit`: who did what, and whether the record of it is whole. All commands that show records ask the same question, each
 //! with defaults of its own.
 
+mod readers;
 mod record;
 mod verify;
 
@@ -40,14 +41,6 @@ enum AuditError {
 
 pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
     const CALLS: &[&str] = &["changes", "reads", "calls"];
-    // Whoever gives a value to a service can have it printed, and not every open is recorded.
-    const WAYS_TO_READ: [&str; 5] = [
-        "Secrets/Read",
-        "Configs/Inspect",
-        "open",
-        "Services/CreateService",
-        "Services/UpdateService",
-    ];
     let (args, logs, node) = match args.command {
         Some(AuditCommand::Verify { since, opens, format }) => {
             return verify::verify(host, opens, &since, format.as_deref()).await;
@@ -56,17 +49,50 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         None => (args.query, CALLS, ""),
         Some(AuditCommand::Tail(query)) => (query, CALLS, "self"),
         Some(AuditCommand::Opens(query)) => (query, &["opens"][..], "self"),
-        Some(AuditCommand::Reads { name, mut query }) => {
-            query.object.push(name);
-            if query.call.is_empty() {
-                query.call = WAYS_TO_READ.map(str::to_owned).into();
-            }
-            (query, &["changes", "reads", "calls", "opens"][..], "")
+        Some(AuditCommand::Reads { name, records, query }) => {
+            return reads(host, name, records, query).await;
         }
     };
     let format = LineFormat::parse(args.format.as_deref())?;
-    out::while_read(show(host, query(&args, logs, node)?, &format, args.cursor_file.as_deref()))
-        .await
+    out::while_read(show(
+        host,
+        query(&args, logs, node)?,
+        &format,
+        (args.cursor_file.as_deref(), None),
+    ))
+    .await
+}
+
+/// Shows who read one object.
+async fn reads(
+    host: &Host,
+    name: String,
+    records: bool,
+    mut args: QueryArgs,
+) -> Result<(), Failure> {
+    // Whoever gives a value to a service can have it printed, and not every open is recorded.
+    const WAYS_TO_READ: [&str; 5] = [
+        "Secrets/Read",
+        "Configs/Inspect",
+        "open",
+        "Services/CreateService",
+        "Services/UpdateService",
+    ];
+    args.object.push(name);
+    if args.call.is_empty() {
+        args.call = WAYS_TO_READ.map(str::to_owned).into();
+    }
+    let mut query = query(&args, &["changes", "reads", "calls", "opens"], "")?;
+    if args.lines.is_none() && !args.follow {
+        query.since.get_or_insert(0);
+    }
+    if records || args.lines.is_some() || args.follow || args.cursor_file.is_some() {
+        let format = LineFormat::parse(args.format.as_deref())?;
+        let limit = args.lines.filter(|_| !args.follow);
+        return out::while_read(show(host, query, &format, (args.cursor_file.as_deref(), limit)))
+            .await;
+    }
+    readers::summarize(host, query, args.format.as_deref()).await
 }
 
 /// `logs` and `node` hold unless others were typed.
@@ -100,7 +126,7 @@ async fn show(
     host: &Host,
     query: AuditQuery,
     format: &LineFormat,
-    cursor_file: Option<&Path>,
+    (cursor_file, warn_at): (Option<&Path>, Option<u32>),
 ) -> Result<(), Failure> {
     // From a known beginning, -n ends a follower, too.
     let is_endless =
@@ -109,11 +135,12 @@ async fn show(
     if *format == LineFormat::Plain {
         out::line(record::header())?;
     }
-    let mut shown = Ok(());
+    let (mut shown, mut count) = (Ok(()), 0);
     while let Some(answer) = answers.next().await? {
         match answer {
             Some(Answer::Record(one)) => {
                 out::line(format.render(&record::fields(&one), || record::plain(&one))?)?;
+                count += 1;
             }
             Some(Answer::Notice(text)) => out::error_line(out::printable(&text)),
             Some(Answer::Missing(text)) => {
@@ -125,6 +152,11 @@ async fn show(
             }
             None => {}
         }
+    }
+    if warn_at == Some(count) {
+        out::error_line(format_args!(
+            "only {count} records are shown, and there may be more: leave out -n to see all"
+        ));
     }
     if is_endless { Err(AuditError::Ended.into()) } else { shown }
 }

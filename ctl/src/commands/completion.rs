@@ -7,7 +7,6 @@ use tokio::time::timeout;
 use crate::args;
 use crate::args::Shell;
 use crate::client::Client;
-use crate::commands::volume::is_volume;
 use crate::complete;
 use crate::complete::Kind;
 use crate::complete::Next;
@@ -75,7 +74,7 @@ async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
         Kind::Node => Ok(client.nodes().await?.into_iter().map(|node| node.hostname).collect()),
         Kind::Service | Kind::Volume => {
             let mut services = client.list_services().await?;
-            services.retain(|service| kind == Kind::Service || is_volume(service));
+            services.retain(|service| service.spec.is_volume() == (kind == Kind::Volume));
             Ok(services.into_iter().map(|service| service.spec.name.to_string()).collect())
         }
         Kind::Stack => {

@@ -61,13 +61,13 @@ pub(crate) enum SwarmError {
 pub(crate) async fn init(
     host: &Host,
     advertise_addr: String,
-    autolock: bool,
+    (autolock, volumes): (bool, bool),
     settings: &SwarmSettingsArgs,
     external: Vec<ExternalCa>,
 ) -> Result<(), Failure> {
     let brought = root::external_root(&external)?;
     let client = Client::connect(host).await?;
-    let mut made = client.init(advertise_addr, autolock, settings).await?;
+    let mut made = client.init(advertise_addr, autolock, volumes, settings).await?;
     if let Some(wanted) = brought {
         // It is founded under a root of its own: the external CA is asked by a node of the swarm.
         if let Err(error) = root::change_to(&client, wanted).await {
@@ -164,7 +164,8 @@ pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
-    let joining = client.join(args.remote, token, args.advertise_addr, &args.availability);
+    let joining =
+        client.join(args.remote, token, args.advertise_addr, &args.availability, args.volumes);
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.is_done {
         return Err(SwarmError::StillJoining.into());

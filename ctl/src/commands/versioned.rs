@@ -11,6 +11,7 @@ mod list;
 mod newline;
 pub(crate) mod rotate;
 mod versions;
+mod wait;
 
 use std::path::Path;
 
@@ -72,7 +73,9 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
         ValueCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         ValueCommand::Edit { reference } => edit::edit(host, class, &reference).await,
         ValueCommand::Activate { targets } => change::activate(host, class, &targets).await,
-        ValueCommand::Rollback { references } => change::roll_back(host, class, &references).await,
+        ValueCommand::Rollback { wait, timeout, references } => {
+            Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await
+        }
         ValueCommand::Versions { quiet, format, read, reference } => {
             let host = &host.reading(read);
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await

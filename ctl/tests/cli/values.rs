@@ -360,7 +360,7 @@ fn a_pending_version_waits_until_it_is_activated() {
         assert_eq!(fake.said(&[class, "activate", "a@1"], b""), "a@1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
         assert_eq!(fake.said(&[class, "activate", "a@previous"], b""), "a@previous\n");
-        assert_eq!(fake.said(&[class, "rollback", "a"], b""), "a\n");
+        assert_eq!(fake.said(&[class, "rollback", "a"], b""), "a: v2 -> v1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
         let text = format!("Error response from daemon: {class} a has no version pending\n");
         assert_eq!(fake.run(&[class, "activate", "a"], b""), failed("", &text));

@@ -27,7 +27,7 @@ fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> Strin
 
 /// Whether the cluster did this by itself.
 fn has_no_caller(record: &AuditRecord) -> bool {
-    matches!(record.call.as_str(), "audit" | "certificate issued")
+    matches!(record.call.as_str(), "audit" | "canary" | "certificate issued")
 }
 
 /// Whether the caller was on another machine, so that its user and process are not known.
@@ -39,8 +39,12 @@ pub(super) fn plain(record: &AuditRecord) -> String {
     let [uid, pid] = match (record.uid, record.pid) {
         _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
         _ if is_remote(record) => ["remote", "-"].map(str::to_owned),
+        (u32::MAX, 0) if record.times == 1 && record.open.is_some() => {
+            ["-", "-"].map(str::to_owned)
+        }
         (u32::MAX, 0) if record.times > 1 => ["several", "several"].map(str::to_owned),
         (uid, 0) if record.times > 1 => [uid.to_string(), "several".to_owned()],
+        (u32::MAX, pid) if record.open.is_some() => ["-".to_owned(), pid.to_string()],
         (uid, pid) => [uid, pid].map(|number| number.to_string()),
     };
     let mut notes = vec![objects(record)];
@@ -52,7 +56,8 @@ pub(super) fn plain(record: &AuditRecord) -> String {
         } else {
             format!("task {}", short(&open.task))
         };
-        notes.extend([format!("by {task} on {}", host(record)), open.program.clone()]);
+        let by = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
+        notes.extend([format!("{by}on {}", host(record)), open.program.clone(), open.gap.clone()]);
     }
     let client = format!("{} {}", record.client_serial, record.client);
     // What others chose comes last: they cannot write into another column.
@@ -88,7 +93,7 @@ fn short(id: &str) -> String {
     id.chars().take(SHORT_ID).collect()
 }
 
-fn host(record: &AuditRecord) -> String {
+pub(super) fn host(record: &AuditRecord) -> String {
     match record.hostname.as_str() {
         "" if record.source == "self" => "this node".to_owned(),
         "" => short(if record.open.is_some() { &record.source } else { &record.node }),
@@ -97,7 +102,19 @@ fn host(record: &AuditRecord) -> String {
 }
 
 /// Root has no identity, and is told apart by the manager that it called.
-fn who(record: &AuditRecord) -> String {
+pub(super) fn who(record: &AuditRecord) -> String {
+    let reader = record.open.as_ref().map(|open| &open.reader).filter(|reader| !reader.is_empty());
+    match (reader, record.login_user.as_str()) {
+        (Some(reader), _) => reader.clone(),
+        (None, "") => identity(record),
+        (None, user) if record.identity.is_empty() && record.uid != 0 => {
+            format!("{user}@{}", host(record))
+        }
+        (None, user) => format!("{} ({user})", identity(record)),
+    }
+}
+
+fn identity(record: &AuditRecord) -> String {
     let is_root =
         record.uid == 0 && !is_remote(record) && !has_no_caller(record) && record.open.is_none();
     match (record.identity.as_str(), service(record)) {
@@ -116,8 +133,11 @@ fn service(record: &AuditRecord) -> Option<&AuditObject> {
 
 fn objects(record: &AuditRecord) -> String {
     let shown = record.objects.iter().take(AUDIT_OBJECTS_SHOWN);
-    let shown: Vec<&str> =
-        shown.map(|one| if one.name.is_empty() { &*one.id } else { &*one.name }).collect();
+    let named = |one: &AuditObject| {
+        let name = if one.name.is_empty() { &one.id } else { &one.name };
+        if one.version == 0 { name.clone() } else { format!("{name}@{}", one.version) }
+    };
+    let shown: Vec<String> = shown.map(named).collect();
     match (&record.open, record.objects.len().saturating_sub(AUDIT_OBJECTS_SHOWN)) {
         (Some(open), _) => format!("{}@{}", shown.join(","), open.version),
         (None, 0) => shown.join(","),
@@ -159,7 +179,11 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
         "Task": open.map_or("", |open| &open.task),
         "Service": service.map_or("", |one| &one.id),
         "ServiceName": service.map_or("", |one| &one.name),
-        "Version": open.map(|open| open.version),
+        "Version": open.map(|open| open.version).or_else(|| object.map(|one| one.version.into()).filter(|number| *number != 0)),
+        "Versions": record.objects.iter().map(|one| (one.version != 0).then_some(one.version)).collect::<Vec<_>>(),
+        "Reader": open.map_or("", |open| &open.reader),
+        "Gap": open.map_or("", |open| &open.gap),
+        "LoginUser": record.login_user,
         "Program": open.map_or("", |open| &open.program),
     })
 }
@@ -169,7 +193,7 @@ mod tests {
     use super::*;
 
     fn object(id: &str, name: &str) -> AuditObject {
-        AuditObject { id: id.into(), kind: String::new(), name: name.into() }
+        AuditObject { id: id.into(), kind: String::new(), name: name.into(), version: 0 }
     }
 
     #[test]

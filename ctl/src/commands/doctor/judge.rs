@@ -12,10 +12,10 @@ use super::look::Hidden;
 use super::look::Limit;
 use super::look::Port;
 
-/// From this kernel on a part of a detached mount can be cloned: all tasks share one file system.
-const KERNEL_SHARED: (u32, u32) = (6, 15);
-/// From this one on tmpfs can be kept out of swap.
-const KERNEL_NOSWAP: (u32, u32) = (6, 4);
+/// The oldest supported kernel.
+const KERNEL_OLDEST: (u32, u32) = (5, 10);
+/// The first kernel that resends FUSE requests. This is only advice: the daemon probes for it.
+const KERNEL_RESENDS: (u32, u32) = (6, 9);
 /// Bytes that the daemon locks at most: keys and delivered values.
 const LOCKED_BYTES: u64 = 64 << 20;
 /// Descriptors for all connections of the node port, the socket's, and files.
@@ -29,7 +29,7 @@ const CLOCK_LEAST_SECS: i64 = 1_735_689_600;
 const FLUSH_SLOW: Duration = Duration::from_millis(20);
 const FLUSH_BAD: Duration = Duration::from_millis(500);
 
-const OTHER_PORT: &str = "a Docker Swarm uses port 2377, too: start cofferd with another one, as in --listen-addr 0.0.0.0:2378";
+const OTHER_PORT: &str = "start cofferd with another port, as in --listen-addr 0.0.0.0:2378";
 
 /// The first two numbers of a kernel's release.
 fn version(release: &str) -> Option<(u32, u32)> {
@@ -38,22 +38,18 @@ fn version(release: &str) -> Option<(u32, u32)> {
 }
 
 pub(super) fn kernel(release: &str) -> Finding {
+    const ADVICE: &str = "use Linux 5.10 or newer";
     let what = "kernel";
     match version(release) {
-        Some(version) if version >= KERNEL_SHARED => Finding::fine(what, release),
-        Some(version) if version >= KERNEL_NOSWAP => Finding::poor(
+        Some(version) if version >= KERNEL_RESENDS => Finding::fine(what, release),
+        Some(version) if version >= KERNEL_OLDEST => Finding::fine(
             what,
             format!(
-                "{release}: secrets are files in memory, whose opens are neither checked nor logged"
+                "{release}: before 6.9, a read in progress can fail once when cofferd restarts"
             ),
-            "Linux 6.15 or newer",
         ),
-        Some(_) => Finding::poor(
-            what,
-            format!("{release}: secrets are files in memory that may be swapped, or in a ramfs"),
-            "Linux 6.15 or newer; 6.4 at least",
-        ),
-        None => Finding::poor(what, format!("{release}: not understood"), "Linux 6.15 or newer"),
+        Some(_) => Finding::poor(what, format!("{release}: tasks may not start"), ADVICE),
+        None => Finding::poor(what, format!("{release}: unknown version"), ADVICE),
     }
 }
 
@@ -248,6 +244,9 @@ pub(super) fn port(port: Port, addr: SocketAddr) -> Finding {
         Port::Daemons(pid) => {
             Finding::fine(what, format!("{addr} is taken; cofferd runs as {pid}"))
         }
+        Port::Others(_, name) if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" => {
+            Finding::fine(what, "Docker Swarm has port 2377, so swarm init and join use 2378")
+        }
         Port::Others(pid, name) => {
             Finding::bad(what, format!("{addr} is taken by {name} (process {pid})"), OTHER_PORT)
         }
@@ -348,12 +347,14 @@ mod tests {
             ("6.15.0", Grade::Fine),
             ("6.18.44-generic", Grade::Fine),
             ("7.0", Grade::Fine),
-            ("6.8.0-40-generic", Grade::Poor),
-            ("5.15.0", Grade::Poor),
+            ("6.8.0-40-generic", Grade::Fine),
+            ("5.10.0-37-cloud-amd64", Grade::Fine),
+            ("5.4.0", Grade::Poor),
             ("strange", Grade::Poor),
         ] {
             judged(kernel(release), grade, release);
         }
+        judged(kernel("6.1.0"), Grade::Fine, "a read in progress can fail once");
     }
 
     #[test]
@@ -414,7 +415,9 @@ mod tests {
         judged(port(Port::Daemons(7), addr), Grade::Fine, "runs as 7");
         judged(port(Port::Taken, addr), Grade::Bad, "no cofferd runs");
         let dockerd = Port::Others(8, "dockerd".to_owned());
-        judged(port(dockerd, addr), Grade::Bad, "is taken by dockerd (process 8)");
+        judged(port(dockerd, addr), Grade::Fine, "use 2378");
+        let other = Port::Others(8, "nginx".to_owned());
+        judged(port(other, addr), Grade::Bad, "is taken by nginx (process 8)");
         judged(port(Port::PerhapsDaemons(7), addr), Grade::Unseen, "perhaps by cofferd");
         judged(port(Port::NoSuchAddress("x".into()), addr), Grade::Bad, "nothing can listen");
         let path = Path::new("/p");

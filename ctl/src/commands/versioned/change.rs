@@ -2,12 +2,16 @@
 //!
 //! Each prints what it was given once that is done.
 
+use std::time::Duration;
+
 use std::num::NonZeroU32;
 
 use super::VersionedError;
 use super::confirm;
+use super::wait::{self, Goal};
 use crate::args::ChangeArgs;
 use crate::client::Client;
+use crate::client::RollbackStep;
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -43,14 +47,24 @@ fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
     }
 }
 
-/// Makes the version before the current one of each current again: all or none.
+/// Aborts the canary of each object, or makes its previous version current: all or none.
 pub(super) async fn roll_back(
     host: &Host,
     class: Class,
     references: &[String],
+    wait_ns: Option<u64>,
 ) -> Result<(), Failure> {
-    Client::connect(host).await?.rollback_secrets(class, references).await?;
-    print(references)
+    let client = Client::connect(host).await?;
+    let steps = client.rollback_secrets(class, references).await?;
+    let steps = || references.iter().map(String::as_str).zip(&steps);
+    let line = |(name, RollbackStep { from, to, was_canary }): (_, &_)| {
+        format!("{name}: v{from} -> v{to}{}", if *was_canary { " (canary aborted)" } else { "" })
+    };
+    print(&steps().map(line).collect::<Vec<_>>())?;
+    let Some(timeout) = wait_ns.map(Duration::from_nanos) else { return Ok(()) };
+    let versions: Vec<_> = steps().map(|(name, step)| (name, step.to)).collect();
+    let goal = Goal { canary: false, holders: true };
+    Ok(wait::until(&client, class, &versions, goal, timeout).await?)
 }
 
 /// How sure somebody is that a version is to go.

@@ -5,15 +5,60 @@ use std::cmp::Reverse;
 use serde_json::Value;
 use serde_json::json;
 
+use crate::human;
+use crate::objects::Canary;
 use crate::objects::Holder;
+use crate::objects::LaggingHolder;
 use crate::objects::Version;
 use crate::objects::Versioned;
+use crate::out;
+
+const LAGGING_SHOWN: usize = 20;
 
 /// Of one version: `api (1), web (2)`.
 pub(super) fn of_version(holders: &[Holder], number: u32) -> String {
     let named = sorted(holders, number);
-    let named = named.iter().map(|Holder { service, tasks, .. }| format!("{service} ({tasks})"));
+    let named = named.iter().map(|holder| format!("{} ({})", holder.service, counts(holder)));
     named.collect::<Vec<_>>().join(", ")
+}
+
+/// Returns `3` for the tasks of a service, and `2 nodes, 1 unit` where there is more to tell.
+fn counts(holder: &Holder) -> String {
+    if !holder.is_volume && total(holder) == holder.tasks {
+        return holder.tasks.to_string();
+    }
+    let own = if holder.is_volume { "node" } else { "task" };
+    let kinds = [(holder.tasks, own), (holder.containers, "container"), (holder.units, "unit")];
+    let kinds = kinds.into_iter().filter(|(count, _)| *count > 0);
+    let words =
+        kinds.map(|(count, kind)| format!("{count} {kind}{}", if count == 1 { "" } else { "s" }));
+    words.collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the number of tasks, nodes of a volume, containers and units.
+pub(super) fn total(holder: &Holder) -> u64 {
+    holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
+}
+
+/// Describes a holder that should have another version by now.
+pub(super) fn lagging_text(
+    LaggingHolder { version, holder, reason, .. }: &LaggingHolder,
+) -> String {
+    let holds = if *version == 0 { String::new() } else { format!(" holds v{version}") };
+    out::printable(&format!("{holder}{holds}: {reason}"))
+}
+
+/// Describes the running canary, or the last one.
+pub(super) fn canary_text(Canary { version, state, reason, .. }: &Canary) -> String {
+    let colon = if reason.is_empty() { "" } else { ": " };
+    out::printable(&format!("v{version} {state}{colon}{reason}"))
+}
+
+/// Lists the first holders that lag, one in a line, and says how many more there are.
+pub(super) fn lagging_lines(lagging: &[LaggingHolder]) -> Vec<String> {
+    let more = lagging.len().saturating_sub(LAGGING_SHOWN);
+    let lines = lagging.iter().take(LAGGING_SHOWN).map(lagging_text);
+    lines.chain((more > 0).then(|| format!("and {more} more"))).collect()
 }
 
 /// Of all versions: `3: api (1), web (2); 2: web (1)`.
@@ -32,8 +77,14 @@ pub(super) fn in_a_cell(holders: &[Holder]) -> String {
 pub(super) fn json_versions(found: &Versioned) -> Vec<Value> {
     let version = |version: &Version| {
         let holders = sorted(&found.holders, version.number);
-        let holders =
-            holders.iter().map(|holder| json!({"Service": holder.service, "Tasks": holder.tasks}));
+        let holders = holders.iter().map(|holder| {
+            let mut fields = json!({"Service": holder.service, "Tasks": holder.tasks});
+            if total(holder) > holder.tasks {
+                (fields["Containers"], fields["Units"]) =
+                    (holder.containers.into(), holder.units.into());
+            }
+            fields
+        });
         json!({
             "Number": version.number,
             "Labels": version.labels,
@@ -57,7 +108,35 @@ pub(super) fn pretty_versions(found: &Versioned) -> String {
         format!(" - {}{labels}{held}\n", version.number)
     };
     let lines = found.versions.iter().map(line).collect::<String>();
-    if lines.is_empty() { lines } else { format!("Versions:\n{lines}") }
+    let rollout = &found.rollout;
+    let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {
+        none if none.is_empty() => none,
+        lines => format!("{heading}:\n - {lines}\n"),
+    };
+    [
+        if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
+        section("Canary", rollout.canary.iter().map(canary_text).collect()),
+        section("Lagging", lagging_lines(&rollout.lagging)),
+        section("Blind spots", rollout.blind_spots.iter().map(|one| out::printable(one)).collect()),
+    ]
+    .concat()
+}
+
+/// Adds the canary, the holders that lag and the blind spots to an object, where there are any.
+pub(super) fn add_rollout(object: &mut Value, found: &Versioned) {
+    let rollout = &found.rollout;
+    if let Some(Canary { version, state, reason, ended_at }) = &rollout.canary {
+        let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
+        object["Canary"] =
+            json!({"Version": version, "State": state, "Reason": reason, "EndedAt": ended_at});
+    }
+    if !rollout.lagging.is_empty() {
+        let fields = |one: &LaggingHolder| json!({"Version": one.version, "Holder": one.holder, "Reason": one.reason});
+        object["Lagging"] = rollout.lagging.iter().map(fields).collect();
+    }
+    if !rollout.blind_spots.is_empty() {
+        object["BlindSpots"] = json!(rollout.blind_spots);
+    }
 }
 
 fn sorted(holders: &[Holder], number: u32) -> Vec<&Holder> {
@@ -76,6 +155,7 @@ mod tests {
             version: *version,
             service: (*service).to_owned(),
             tasks: *tasks,
+            ..Holder::default()
         };
         for (holders, expected) in [
             (&[][..], ""),

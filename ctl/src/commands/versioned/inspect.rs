@@ -57,14 +57,16 @@ fn json_object(class: Class, found: &Versioned) -> Value {
         }
         (Class::Secret | Class::Config, _) => {}
     }
-    json!({
+    let mut object = json!({
         "ID": found.meta.id,
         "Version": {"Index": found.meta.version_index},
         "CreatedAt": human::rfc3339(found.meta.created_at),
         "UpdatedAt": human::rfc3339(found.meta.updated_at),
         "Spec": spec,
         "Versions": holders::json_versions(found),
-    })
+    });
+    holders::add_rollout(&mut object, found);
+    object
 }
 
 fn pretty_text(class: Class, found: &Versioned) -> String {
@@ -102,6 +104,7 @@ mod tests {
     use crate::objects::Holder;
     use crate::objects::Labels;
     use crate::objects::Meta;
+    use crate::objects::Rollout;
     use crate::objects::Version;
 
     fn object(labels: &[(&str, &str)]) -> Versioned {
@@ -120,6 +123,7 @@ mod tests {
             template_driver,
             versions,
             holders,
+            rollout: Rollout::default(),
             data,
         }
     }
@@ -169,7 +173,12 @@ mod tests {
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
             size_bytes: 1,
         };
-        let holder = |service: &str| Holder { version: 2, service: service.to_owned(), tasks: 3 };
+        let holder = |service: &str| Holder {
+            version: 2,
+            service: service.to_owned(),
+            tasks: 3,
+            ..Holder::default()
+        };
         let found = Versioned {
             versions: vec![version(1, &[]), version(2, &["blue", "current"])],
             holders: vec![holder("web"), holder("api")],

@@ -97,7 +97,12 @@ mod tests {
             let (id, updated_at) = ("i".to_owned(), at + 13_000_000_000);
             let meta = Meta { id, version_index: 11, created_at: at, updated_at };
             let (name, labels) = ("n".to_owned(), Labels::new());
-            let holders = vec![Holder { version: 3, service: "web".to_owned(), tasks: 2 }];
+            let holders = vec![Holder {
+                version: 3,
+                service: "web".to_owned(),
+                tasks: 2,
+                ..Holder::default()
+            }];
             let (versions, data) = (Vec::new(), b"data".to_vec());
             let template_driver = String::new();
             let found = Versioned {
@@ -108,6 +113,7 @@ mod tests {
                 template_driver,
                 versions,
                 holders,
+                rollout: crate::objects::Rollout::default(),
                 data,
             };
             let table = listing(class, vec![found], at + 16_000_000_000).render(&Format::Table);

@@ -2,10 +2,12 @@
 
 use std::num::NonZeroU8;
 use std::path::Path;
+use std::time::Duration;
 
 use super::VersionedError;
 use super::generate;
 use super::newline;
+use super::wait::{self, Goal};
 use crate::args::RotateArgs;
 use crate::client::Client;
 use crate::exit::Failure;
@@ -49,9 +51,13 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         expected: args.if_version,
         only_changed: !args.force && !is_named,
     };
-    let numbers = Client::connect(host).await?.rotate_secrets(class, values, rotation).await?;
-    let lines = sources.iter().zip(numbers);
-    Ok(out::text(lines.map(|((name, _), number)| line(name, number)).collect::<String>())?)
+    let client = Client::connect(host).await?;
+    let numbers = client.rotate_secrets(class, values, rotation).await?;
+    let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
+    out::text(rotated.iter().map(|(name, number)| line(name, *number)).collect::<String>())?;
+    let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
+    Ok(Box::pin(wait::until(&client, class, &rotated, goal, Duration::from_nanos(args.timeout)))
+        .await?)
 }
 
 /// What is printed of one object. No number means that its value was the current one already.

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::holders;
 use crate::args::ListArgs;
 use crate::client::Client;
 use crate::clock;
@@ -12,6 +13,7 @@ use crate::listing::Column;
 use crate::listing::Format;
 use crate::listing::Listing;
 use crate::listing::Row;
+use crate::listing::hidden;
 use crate::listing::shown;
 use crate::objects::Holder;
 use crate::objects::Labels;
@@ -25,7 +27,8 @@ const COLUMNS: &[Column] = &[
     shown("CreatedAt", "CREATED"),
     shown("Size", "SIZE"),
     shown("HeldBy", "HELD BY"),
-    shown("Tasks", "TASKS"),
+    shown("Holders", "HOLDERS"),
+    hidden("Tasks", "TASKS"),
 ];
 
 /// Lists the versions of one object.
@@ -37,7 +40,17 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    Ok(out::text(listing(found.versions, &found.holders, clock::now_ns()).render(&format)?)?)
+    out::text(listing(found.versions, &found.holders, clock::now_ns()).render(&format)?)?;
+    // People disable an old password when they see no holder, so doubts go with every format.
+    for text in &found.rollout.blind_spots {
+        out::error_line(format_args!("warning: {}", out::printable(text)));
+    }
+    if matches!(format, Format::Table) {
+        holders::lagging_lines(&found.rollout.lagging)
+            .iter()
+            .try_for_each(|line| out::line(format_args!("lagging: {line}")))?;
+    }
+    Ok(())
 }
 
 fn listing(mut versions: Vec<Version>, holders: &[Holder], now: i64) -> Listing {
@@ -58,6 +71,7 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
         // Those who may neither read nor write a value are not told its length.
         if version.size_bytes == 0 { "-".to_owned() } else { format!("{}B", version.size_bytes) },
         services.join(","),
+        holders().map(holders::total).fold(0, u64::saturating_add).to_string(),
         tasks.to_string(),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
@@ -75,15 +89,19 @@ mod tests {
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
             size_bytes: 511_999,
         };
-        let holder =
-            |version, service: &str, tasks| Holder { version, service: service.to_owned(), tasks };
+        let holder = |version, service: &str, tasks| Holder {
+            version,
+            service: service.to_owned(),
+            tasks,
+            ..Holder::default()
+        };
         let holders = [holder(1, "gone", 9), holder(10, "web", 3), holder(10, "api", 2)];
         let versions = || vec![version(2, &["previous"]), version(10, &["blue", "current"])];
         for (format, quiet, expected) in [
             (
                 None,
                 false,
-                "VERSION   LABELS         CREATED          SIZE      HELD BY   TASKS\n\
+                "VERSION   LABELS         CREATED          SIZE      HELD BY   HOLDERS\n\
                  10        blue,current   2 seconds ago    511999B   api,web   5\n\
                  2         previous       10 seconds ago   511999B             0\n",
             ),

@@ -52,7 +52,7 @@ impl Services for Answers {
         request: Request<v1::InspectServiceRequest>,
     ) -> Answer<v1::InspectServiceResponse> {
         let service = self.service(&request.into_inner().reference)?;
-        answer(v1::InspectServiceResponse { service: Some(service), index: 13 })
+        answer(v1::InspectServiceResponse { service: Some(service), index: 13, volume: None })
     }
 
     async fn tasks(&self, request: Request<v1::ListTasksRequest>) -> Answer<v1::ListTasksResponse> {
@@ -61,6 +61,7 @@ impl Services for Answers {
         let service = self.service(&reference)?;
         let spec = service.spec.unwrap_or_default();
         let task = |slot| v1::Task {
+            held: Vec::new(),
             id: TASK.to_owned(),
             service_id: service.id.clone(),
             slot,

@@ -77,6 +77,7 @@ impl Stored {
             version: *version,
             service: service.clone(),
             tasks: *tasks,
+            ..v1::Holder::default()
         };
         v1::Value {
             id: self.id.clone(),
@@ -89,6 +90,7 @@ impl Stored {
             version_limit: self.version_limit,
             data,
             holders: self.holders.iter().map(holder).collect(),
+            ..v1::Value::default()
         }
     }
 
@@ -280,15 +282,18 @@ impl Answers {
         &self,
         class: Class,
         request: v1::RollbackValuesRequest,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> Answer<v1::RollbackValuesResponse> {
         let mut kept = self.kept();
+        let mut steps = Vec::new();
         for reference in &request.references {
             let stored = class.find(&mut kept, reference)?;
             let missing = || Status::failed_precondition(format!("{reference} has no previous"));
             let previous = stored.tags.get("previous").copied().ok_or_else(missing)?;
+            let from = stored.tags["current"];
+            steps.push(v1::RollbackStep { from, to: previous, was_canary: false });
             stored.make_current(previous);
         }
-        answer(v1::ChangeResponse { index: 12 })
+        answer(v1::RollbackValuesResponse { index: 12, steps })
     }
 
     fn destroy_version(
@@ -345,7 +350,7 @@ macro_rules! answers_as {
             remove: RemoveValueRequest => ChangeResponse by remove_secret;
             rotate: RotateValuesRequest => RotateValuesResponse by rotate_secrets;
             activate: ActivateValuesRequest => ChangeResponse by activate_versions;
-            rollback: RollbackValuesRequest => ChangeResponse by rollback_secrets;
+            rollback: RollbackValuesRequest => RollbackValuesResponse by rollback_secrets;
             destroy: DestroyVersionRequest => ChangeResponse by destroy_version;
             update: UpdateValueRequest => ChangeResponse by update_secret;
         }

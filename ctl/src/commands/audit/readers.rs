@@ -1,0 +1,132 @@
+//! `coffer audit reads`: one line for each reader and version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::record;
+use crate::client::Client;
+use crate::client::audit::{Answer, AuditQuery, AuditRecord};
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::objects::Labels;
+use crate::{clock, human, out};
+
+const COLUMNS: &[Column] = &[
+    shown("Reader", "READER"),
+    shown("Node", "NODE"),
+    shown("Version", "VERSION"),
+    shown("Access", "ACCESS"),
+    shown("Times", "TIMES"),
+    shown("Last", "LAST"),
+    hidden("FirstAt", "FIRST AT"),
+    hidden("LastAt", "LAST AT"),
+];
+/// The most lines. Readers beyond them are counted together.
+const LINES_MAX: usize = 100_000;
+
+/// The reader, its node, the version if known, and the kind of access.
+type Key = (String, String, u64, &'static str);
+
+#[derive(Default)]
+struct Summary {
+    /// For each key: how often, first and last.
+    lines: BTreeMap<Key, (u64, i64, i64)>,
+    /// The reasons why reads may be missing.
+    gaps: BTreeSet<String>,
+}
+
+/// Reads all records that match, and prints their summary. Fails if a node's records are missing.
+pub(super) async fn summarize(
+    host: &Host,
+    query: AuditQuery,
+    format: Option<&str>,
+) -> Result<(), Failure> {
+    let (format, wanted) = (Format::parse(format, false)?, query.objects.clone());
+    let mut answers = Client::connect(host).await?.audit(query).await?;
+    let (mut summary, mut outcome) = (Summary::default(), Ok(()));
+    while let Some(answer) = answers.next().await? {
+        match answer {
+            Some(Answer::Record(one)) => summary.add(&one, &wanted),
+            Some(Answer::Notice(text)) => drop(summary.gaps.insert(text)),
+            Some(Answer::Missing(text)) => {
+                summary.gaps.insert(text);
+                outcome = Err(Failure::said(1));
+            }
+            Some(Answer::Cursor(_)) | None => {}
+        }
+    }
+    out::text(summary.listing(clock::now_ns()).render(&format)?)?;
+    for gap in &summary.gaps {
+        out::error_line(format_args!("incomplete: {}", out::printable(gap)));
+    }
+    outcome
+}
+
+impl Summary {
+    fn add(&mut self, one: &AuditRecord, wanted: &[String]) {
+        let is_wanted =
+            |text: &String| wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(text));
+        let objects =
+            one.objects.iter().filter(|object| is_wanted(&object.name) || is_wanted(&object.id));
+        // One call can read several versions.
+        let mut versions: BTreeSet<u64> = match &one.open {
+            Some(open) => [open.version].into(),
+            None => objects.map(|object| object.version.into()).collect(),
+        };
+        if versions.is_empty() {
+            versions.insert(0);
+        }
+        for version in versions {
+            self.count(one, version);
+        }
+    }
+
+    fn count(&mut self, one: &AuditRecord, version: u64) {
+        let (mut reader, mut node) = (record::who(one), record::host(one));
+        if let Some(open) = one.open.as_ref().filter(|open| !open.gap.is_empty()) {
+            let text =
+                format!("opens of v{version} by {reader} on {node} may be missing: {}", open.gap);
+            if self.gaps.len() < LINES_MAX {
+                self.gaps.insert(text);
+            }
+            return;
+        }
+        let access = match one.call.rsplit('/').next() {
+            _ if one.outcome != 0 => "refused",
+            Some("CreateService" | "UpdateService") => "granted",
+            _ => "read",
+        };
+        if let Some(service) = one.objects.first().filter(|_| access == "granted") {
+            reader = format!(
+                "{reader} to service/{}",
+                if service.name.is_empty() { &service.id } else { &service.name }
+            );
+        }
+        if self.lines.len() >= LINES_MAX
+            && !self.lines.contains_key(&(reader.clone(), node.clone(), version, access))
+        {
+            (reader, node) = ("(others)".to_owned(), "-".to_owned());
+        }
+        let line = self.lines.entry((reader, node, version, access)).or_insert((0, one.at, one.at));
+        *line = (line.0.saturating_add(one.times), line.1.min(one.at), line.2.max(one.at));
+    }
+
+    fn listing(&self, now: i64) -> Listing {
+        let row =
+            |((reader, node, version, access), (times, first, last)): (&Key, &(u64, i64, i64))| {
+                let version = if *version == 0 { "-".to_owned() } else { version.to_string() };
+                let cells = vec![
+                    out::printable(reader),
+                    out::printable(node),
+                    version,
+                    (*access).to_owned(),
+                    times.to_string(),
+                    human::age(now, *last),
+                    human::rfc3339(*first),
+                    human::rfc3339(*last),
+                ];
+                Row { cells, labels: Labels::new(), mark: "" }
+            };
+        Listing { columns: COLUMNS, rows: self.lines.iter().map(row).collect() }
+    }
+}

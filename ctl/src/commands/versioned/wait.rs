@@ -1,0 +1,148 @@
+//! Waits until a canary has ended, or until every holder has the new version.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use vault_core::versioned::Class;
+
+use super::holders;
+use crate::client::{CallError, Client, Refusal};
+use crate::objects::Versioned;
+use crate::out;
+
+const CHECK_FIRST: Duration = Duration::from_millis(20);
+const CHECK_MAX: Duration = Duration::from_millis(500);
+/// A wait that ends within this time shows no progress.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+
+/// The conditions to wait for.
+#[derive(Clone, Copy)]
+pub(super) struct Goal {
+    pub canary: bool,
+    pub holders: bool,
+}
+
+/// The reason why a rotation did not arrive.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WaitError {
+    #[error("the new version is stored, but its progress is unknown")]
+    Call(#[from] CallError),
+    #[error("{name}: canary {outcome}. The current version is still v{current}")]
+    Canary { name: String, outcome: String, current: u32 },
+    #[error("{name}: v{version} was replaced while this command waited; v{current} is current")]
+    Replaced { name: String, version: u32, current: u32 },
+    #[error("{name}: v{version} is current, but not every holder has it:\n  {}", .lagging.join("\n  "))]
+    Lagging { name: String, version: u32, lagging: Vec<String> },
+    #[error(
+        "{name}: the canary of v{version} is still running. It continues; to abort it: coffer {class} rollback {name}"
+    )]
+    CanaryRuns { class: Class, name: String, version: u32 },
+}
+
+/// The state of one rotation.
+enum Progress {
+    /// The text to show.
+    Done(String),
+    /// The text to show, and the error if time is up.
+    Waiting(String, WaitError),
+}
+
+/// Waits for each object with its new version, or 0 if its value did not change.
+pub(super) async fn until(
+    client: &Client,
+    class: Class,
+    rotated: &[(&str, u32)],
+    goal: Goal,
+    timeout: Duration,
+) -> Result<(), WaitError> {
+    let start = Instant::now();
+    for (name, version) in rotated {
+        let goal = Goal { canary: goal.canary && *version != 0, ..goal };
+        let (mut shown, mut pause) = (String::new(), CHECK_FIRST);
+        if !goal.canary && !goal.holders {
+            continue;
+        }
+        loop {
+            let progress = match client.inspect_secret(class, name).await {
+                Ok(found) => judge(class, &found, *version, goal)?,
+                // A change of leader does not end the rotation.
+                Err(error @ CallError::Refused { refusal: Refusal::Unavailable, .. }) => {
+                    Progress::Waiting("waiting for the managers".to_owned(), error.into())
+                }
+                Err(error) => return Err(error.into()),
+            };
+            let (text, error) = match progress {
+                Progress::Waiting(text, error) => (text, error),
+                Progress::Done(text) => {
+                    out::progress(format_args!("{name}: {text}")).ok();
+                    break;
+                }
+            };
+            if start.elapsed() >= timeout {
+                return Err(error);
+            }
+            if start.elapsed() >= QUIET_FOR && text != shown {
+                out::error_line(format_args!("{name}: {text}"));
+                shown = text;
+            }
+            sleep(pause).await;
+            pause = CHECK_MAX.min(pause * 2);
+        }
+    }
+    Ok(())
+}
+
+fn done_text(found: &Versioned, goal: Goal) -> String {
+    let version = found.rollout.current;
+    let others = found.holders.iter().filter(|holder| holder.version != version);
+    let holders = match others.map(holders::total).sum::<u64>() {
+        _ if !goal.holders => format!("v{version} is current"),
+        0 => format!("every holder has v{version}"),
+        fixed => format!("v{version} has arrived, except at holders of a fixed version ({fixed})"),
+    };
+    match goal.canary {
+        true if found.holders.is_empty() => {
+            format!("nothing holds it, so no task tried it; {holders}")
+        }
+        true => format!("the canary passed; {holders}"),
+        false => holders,
+    }
+}
+
+fn judge(class: Class, found: &Versioned, version: u32, goal: Goal) -> Result<Progress, WaitError> {
+    let (name, rollout) = (found.name.clone(), &found.rollout);
+    let current = rollout.current;
+    let version = if version == 0 { current } else { version };
+    if current != version {
+        return match rollout.canary.as_ref().filter(|canary| canary.version == version) {
+            Some(canary) if canary.state == "running" => {
+                let trying = found.holders.iter().filter(|holder| holder.version == version);
+                let trying: u64 = trying.map(holders::total).sum();
+                let text = format!(
+                    "watching the canary of v{version} (holders so far: {trying}); it continues after Ctrl-C"
+                );
+                Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
+            }
+            Some(canary) if canary.state != "passed" => {
+                Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current })
+            }
+            Some(_) | None => Err(WaitError::Replaced { name, version, current }),
+        };
+    }
+    let blind_spots = rollout.blind_spots.iter().map(|text| out::printable(text));
+    let lagging: Vec<_> =
+        holders::lagging_lines(&rollout.lagging).into_iter().chain(blind_spots).collect();
+    let Some(first) = lagging.first().filter(|_| goal.holders) else {
+        return Ok(Progress::Done(done_text(found, goal)));
+    };
+    let text = match rollout.lagging.len() {
+        0 | 1 => format!("waiting: {first}"),
+        count => format!("waiting for {count} holders; the first is {first}"),
+    };
+    let error = WaitError::Lagging { name, version, lagging };
+    if rollout.lagging.iter().any(|one| one.has_failed) {
+        Err(error)
+    } else {
+        Ok(Progress::Waiting(text, error))
+    }
+}
