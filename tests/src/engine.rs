@@ -38,7 +38,7 @@ const PACKAGES: [&str; 11] = [
 /// An engine keeps files in /run and wants one tree of cgroups; neither is to be the machine's own.
 const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdir -p /sys/fs/cgroup \
     && { ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup; } \
-    && mount -t cgroup2 none /sys/fs/cgroup && exec \"$@\"";
+    && mount -t cgroup2 none /sys/fs/cgroup && eval \"$BEFORE\" && exec \"$@\"";
 /// What an engine takes to end its containers' daemon with it.
 const ENDS_IN: Duration = Duration::from_secs(15);
 
@@ -64,6 +64,7 @@ pub struct Engine {
     hosts: Arc<Hosts>,
     /// Which of the hosts is its own.
     at: usize,
+    networks: Networks,
     child: Child,
 }
 
@@ -112,13 +113,28 @@ impl Engine {
         let start = |at| {
             let (scratch, hosts) = (Scratch::new(), Arc::clone(&hosts));
             let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
-            Self { scratch, hosts, at, child: child.expect("it can be started") }
+            Self { scratch, hosts, at, networks, child: child.expect("it can be started") }
         };
         let engines: Vec<Self> = (0..count).map(start).collect();
         for engine in &engines {
             wait_until("the engine serves", || engine.call("GET", "/_ping", "").is_some());
         }
         Some(engines)
+    }
+
+    /// Stops the engine and its containers, as a shutdown of its host does.
+    pub fn shut_down(&mut self) {
+        self.signal(Signal::TERM);
+        self.child.wait().expect("it was started");
+    }
+
+    /// Starts the engine again with an empty `/run`, after running `before` in its namespace.
+    pub fn boot(&mut self, before: &str) {
+        let programs = programs().expect("the engine was started from them");
+        let mut command =
+            command(&programs, &self.scratch, &self.hosts.host(self.at), self.networks);
+        self.child = command.env("BEFORE", before).spawn().expect("it can be started");
+        wait_until("the engine serves", || self.call("GET", "/_ping", "").is_some());
     }
 
     /// The hosts that it is on with others.
@@ -246,9 +262,10 @@ impl Engine {
 fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -> Command {
     // The package leaves this name to its script, which is not run.
     let links = scratch.path("bin");
-    fs::create_dir(&links).expect("the directory is ours");
-    symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
-        .expect("the directory is ours");
+    if fs::create_dir(&links).is_ok() {
+        symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
+            .expect("the directory is ours");
+    }
     let mut path = OsString::from(links);
     for folder in ["usr/bin", "usr/sbin", "sbin"] {
         path.push(":");

@@ -2,6 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::daemon::Daemon;
 use crate::node::Node;
 use crate::processes::{self, Process, family, with_argument};
 use crate::wait::{wait_for, wait_until, wait_until_none};
@@ -49,4 +50,18 @@ pub fn kill_orphan(node: &Node) {
     wait_until_none("processes of the daemon", || {
         family.iter().filter(|one| one.lives()).collect::<Vec<_>>()
     });
+}
+
+/// Checks a task's output (`logs_with`) for failed reads, after its daemon was killed `kills` times.
+///
+/// No read may fail where the kernel resends FUSE requests. Elsewhere each kill may abort one.
+#[track_caller]
+pub fn assert_reads_survived(
+    supervisor: &Daemon<'_>,
+    (output, errors): (String, String),
+    kills: usize,
+) {
+    let allowed = if supervisor.log().contains("cannot resend FUSE requests") { kills } else { 0 };
+    assert!(output.matches("failed").count() <= allowed, "{output}{errors}");
+    assert!(errors.lines().all(|line| line.contains("connection abort")), "{errors}");
 }

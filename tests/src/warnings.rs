@@ -37,6 +37,7 @@ const BUDGET: &str = "a_lone_manager_tells_of_its_memory_and_of_a_new_data_key";
 const ALONE: &str = "a_lone_manager_tells_of_its_backups_and_of_its_root";
 const SLOW: &str = "a_manager_behind_a_slow_link_is_told_of_by_all";
 const STOLEN: &str = "a_certificate_that_no_manager_issued_raises_an_alarm";
+const DEAD_WORKER: &str = "a_dead_worker_and_the_holders_on_it_are_reported";
 const SERVICES: &str = "services_that_crash_or_lack_tasks_are_told_of_by_all";
 
 const CLIENTS: &str =
@@ -131,6 +132,18 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("tasks of these services fail again and again", &[], SERVICES),
     other("these services have had too few running tasks", &[], SERVICES),
+    other("these workers are down", &[], DEAD_WORKER),
+    other("old versions are still in use", &[], DEAD_WORKER),
+    other(
+        "the last canary failed",
+        &[],
+        "a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes",
+    ),
+    other(
+        "restarts after a rotation stopped at a failure",
+        &[],
+        "restarts_roll_one_node_at_a_time_and_stop_at_a_failure",
+    ),
     other("manager {name} cannot use the files of --tls-ca", &[], CLIENTS),
     other("manager {name} lets in client certificates without an extended key usage", &[], CLIENTS),
 ];
@@ -173,9 +186,8 @@ const KERNELS: &str = "a_kernel_is_judged_by_what_live_secrets_need";
 const CLOCKS: &str = "a_clock_is_right_when_it_is_kept_and_not_long_past";
 
 pub const FINDINGS: &[Finding] = &[
-    poor("kernel", "opens are neither checked nor logged", KERNELS),
-    poor("kernel", "secrets are files in memory that may be swapped", MACHINES),
-    poor("kernel", "not understood", KERNELS),
+    poor("kernel", "tasks may not start", MACHINES),
+    poor("kernel", "unknown version", KERNELS),
     poor("FUSE", "/dev/fuse does not open for this user", MACHINES),
     poor("FUSE", "there is no /dev/fuse", MACHINES),
     poor("FUSE", "/dev/fuse does not open: ", MACHINES),

@@ -24,6 +24,7 @@ const EDGES: &[&str] = &[
     "ctl/src/client.rs",
     "ctl/src/client/",
     "ctl/src/codec.rs",
+    "ctl/src/objects.rs",
     "ctl/tests/",
     "tests/bench/",
     "tests/fuzz/",
@@ -163,9 +164,9 @@ fn randomness_is_drawn_in_one_place() {
 }
 
 #[test]
-fn interfaces_are_looked_at_in_one_place() {
-    let named =
-        named_by_product_outside(&["vault/src/os/address.rs"], |line| line.contains("nix::"));
+fn nix_is_used_only_where_rustix_has_no_call() {
+    let allowed = ["vault/src/os/address.rs", "vault/src/agent/volumes/observer.rs"];
+    let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
     let named = named.into_iter().filter(|line| !line.contains("unix::"));
-    assert_none("only vault/src/os/address.rs names nix", named.collect());
+    assert_none("nix is only for interface addresses and fanotify", named.collect());
 }

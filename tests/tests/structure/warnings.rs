@@ -8,7 +8,8 @@ use crate::tree::{assert_none, read, rust_files};
 
 #[test]
 fn every_warning_has_a_row_with_a_test() {
-    let source = read("vault/core/src/health.rs") + &read("vault/core/src/health/raft.rs");
+    let files = ["health.rs", "health/delivery.rs", "health/raft.rs"];
+    let source = files.map(|file| read(&format!("vault/core/src/{file}"))).concat();
     let gone = WARNINGS.iter().filter(|row| !source.contains(row.text));
     assert_none(
         "rows without a warning in health.rs",

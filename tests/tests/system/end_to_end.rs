@@ -13,11 +13,14 @@ mod guides;
 mod hostile;
 mod import;
 mod packaging;
+mod postgres;
+mod readers;
 mod stacks;
 mod starts;
 mod supervisor;
 mod tasks;
 mod templates;
+mod units;
 
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixListener;

@@ -1,6 +1,7 @@
 //! A stock Docker Engine as a worker of managers that run `cofferd`: it speaks as it always does.
 
 mod client;
+mod consumers;
 mod images;
 mod import;
 mod mixed;

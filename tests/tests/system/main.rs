@@ -14,6 +14,7 @@ mod engine;
 mod faults;
 mod golden;
 mod hostile;
+mod kernels;
 mod lock;
 mod metrics;
 mod operations;

@@ -56,7 +56,7 @@ pub async fn live(
                     }
                 }
                 let session_id = session_id.clone();
-                client.update_task_status(swarmkit::UpdateTaskStatusRequest { session_id, updates }).await?;
+                client.update_task_status(swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None }).await?;
             }
             message = told.message() => drop(message?.ok_or("the session ended")?),
             () = sleep_until(beat_at) => {

@@ -30,7 +30,8 @@ fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silen
         .iter()
         .for_each(|line| drop(coffer(leader, line).said()));
     wait_until("it is removed", || coffer(leader, "secret rm db").code == Some(0));
-    let reads = "audit reads DB --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
+    let reads =
+        "audit reads DB --records --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
     for asked in [leader, follower] {
         wait_until("both are told, once", || {
             let said = coffer(asked, reads).stdout;

@@ -26,17 +26,32 @@ fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() 
         node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"]).said()
     };
 
-    once_able(&node, &["secret", "rotate", "--canary", "1", "pw", "-"], b"two");
+    once_able(&node, &["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two");
     wait_until("one of them tries it", || reading("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
     wait_until("all have it", || reading("two") == 3);
     assert_eq!(labels(), "2 current\n1 previous\n");
 
-    node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad").said();
-    wait_until("it is taken back", || labels() == "3 pending\n2 current\n1 previous\n");
+    let run = node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert_eq!(labels(), "3 pending\n2 current\n1 previous\n");
+    for report in [&run.stderr, &node.coffer(&["secret", "inspect", "pw"]).said()] {
+        assert!(report.contains("non-zero exit (3)"), "{report}");
+    }
+    // The reason is left out of these two, since it is only for those who may read the service.
+    let events = node.coffer(&["events", "--since", "0", "--no-follow"]).said();
+    assert!(events.contains("canary.new=v3 failed"), "{events}");
+    wait_until("it is audited", || node.coffer(&["audit"]).said().contains("canary v3 failed"));
+    assert!(node.coffer(&["status"]).said().contains("the last canary failed: secret pw"));
     wait_until("another task is there in its place", || reading("two") == 4);
     let failed = node.coffer(&["service", "ps", "web"]).said();
     assert_eq!(failed.matches("non-zero exit (3)").count(), 1, "{failed}");
+
+    let args = ["secret", "rotate", "--canary", "1", "--wait", "pw", "-"];
+    assert_eq!(node.coffer_reading(&args, b"four").code, Some(0));
+    let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
+    assert!(holders.said().starts_with("3\n0\n"));
+    assert!(!node.coffer(&["status"]).said().contains("canary"));
     daemon.end();
     node.assert_nothing_runs();
 }

@@ -78,18 +78,19 @@ echo "$pid" >../../pid
 pivot_root . mnt
 cd /
 umount --lazy mnt
+mount --make-rshared /
 exec env -i container=test /lib/systemd/systemd
 "#;
 
 /// A clean Debian with the packages in `/media`.
-struct Machine {
+pub(super) struct Machine {
     scratch: Scratch,
     keeper: Child,
 }
 
 impl Machine {
     /// Boots one. `None`, said aloud, where none can run.
-    fn for_test() -> Option<Self> {
+    pub(super) fn for_test() -> Option<Self> {
         if !is_root() {
             skipped("a systemd of its own needs root");
             return None;
@@ -132,7 +133,7 @@ impl Machine {
     }
 
     /// Runs a line of a shell inside.
-    fn try_run(&self, line: &str) -> Run {
+    pub(super) fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut enter = clean(Path::new("nsenter"));
         enter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
@@ -141,7 +142,7 @@ impl Machine {
 
     /// The same for one that has to go well. Gives what it printed.
     #[track_caller]
-    fn run(&self, line: &str) -> String {
+    pub(super) fn run(&self, line: &str) -> String {
         let run = self.try_run(line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         run.stdout

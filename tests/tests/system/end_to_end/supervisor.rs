@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use tests::processes::{first_with_argument, with_argument};
-use tests::supervisor::{daemon, kill_daemon, wait_for_another};
+use tests::supervisor::{assert_reads_survived, daemon, kill_daemon, wait_for_another};
 use tests::{Daemon, Node, binaries, wait_for, wait_until};
 
 /// The node's daemon below a supervisor. `None`, said aloud, where tasks cannot be kept.
@@ -44,8 +44,8 @@ fn a_task_does_not_feel_that_its_daemon_is_killed() {
         kill_daemon(&node);
         let value = format!("value-{round}");
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
-        let (said, _) = node.logs_with("web", &format!("reads {value}"));
-        assert!(!said.contains("failed"), "{said}");
+        let logs = node.logs_with("web", &format!("reads {value}"));
+        assert_reads_survived(&supervisor, logs, round + 1);
         assert_eq!(runs(), before, "it is the same task");
     }
     let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]).said();

@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tests::engine::Engine;
 use tests::registry::Registry;
-use tests::supervisor::kill_daemon;
+use tests::supervisor::{assert_reads_survived, kill_daemon};
 use tests::{Daemon, Node, Run, wait_for, wait_until};
 
 /// Says what it reads whenever that changes.
@@ -59,8 +59,8 @@ fn a_container_reads_its_secrets_through_rotations_and_deaths_of_its_daemon() {
         kill_daemon(&node);
         let value = format!("value-{round}");
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
-        let (said, _) = node.logs_with("web", &format!("reads {value}"));
-        assert!(!said.contains("failed"), "{said}");
+        let logs = node.logs_with("web", &format!("reads {value}"));
+        assert_reads_survived(&daemon, logs, round + 1);
     }
     let [now] = &containers(&engine)[..] else { panic!("there is one container") };
     assert_eq!(now["Id"], container["Id"], "it is the same one");

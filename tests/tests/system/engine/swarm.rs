@@ -33,7 +33,6 @@ impl Machines {
             let there = "/run/docker/plugins";
             engine.inside(&format!("mkdir -p {there} && mount --bind {plugins} {there}"));
             let environment = [
-                ("COFFERD_VOLUMES", "1".to_owned()),
                 ("COFFERD_PLUGIN_DIR", plugins),
                 ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
             ];
@@ -136,13 +135,13 @@ fn an_existing_docker_swarm_reads_secrets_as_its_guide_says() {
         wait_until("all three read it", || machines.run(at, look).stdout == "third");
     }
     assert_eq!(machines.containers(), before, "none was started again");
-    let readers = || machines.run(0, "coffer volume ps --format '{{.Container}} {{.Secrets}}'");
+    let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
     wait_until("it is known who reads it", || {
         let said = readers().stdout;
         said.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
     });
     let used = machines.run(0, "coffer volume rm shop");
-    assert!(used.stderr.contains("volume shop is in use by web."), "{used:?}");
+    assert!(used.stderr.contains("volume shop is in use by container web."), "{used:?}");
     machines.word(0, "docker service rm web");
     wait_until("nobody reads it", || machines.run(0, "coffer volume rm shop").code == Some(0));
     daemons.into_iter().for_each(Daemon::kill);

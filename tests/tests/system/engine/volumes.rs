@@ -57,14 +57,17 @@ fn old_compose() -> Option<String> {
     ))
 }
 
+/// Returns the shell commands that let an engine find a node's volume driver.
+pub(super) fn link_driver(node: &Node) -> String {
+    let socket = node.scratch().path("plugins/coffer.sock").display().to_string();
+    format!("mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock")
+}
+
 /// A node that serves volumes to this engine.
-fn node_beside(engine: &Engine) -> Option<Node> {
+pub(super) fn node_beside(engine: &Engine) -> Option<Node> {
     let node = engine.image().and_then(|_| Node::for_test())?;
     let plugins = node.scratch().path("plugins");
-    let socket = plugins.join("coffer.sock").display().to_string();
-    engine.inside(&format!(
-        "mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock"
-    ));
+    engine.inside(&link_driver(&node));
     let environment = [
         ("COFFERD_VOLUMES", "1".to_owned()),
         ("COFFERD_PLUGIN_DIR", plugins.display().to_string()),

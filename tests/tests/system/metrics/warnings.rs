@@ -3,6 +3,7 @@
 
 mod alone;
 mod audit;
+mod delivery;
 mod disks;
 mod doctor;
 mod forced;

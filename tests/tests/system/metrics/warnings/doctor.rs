@@ -16,7 +16,7 @@ const AS_USER: &str = "setpriv --reuid 61239 --regid 61239 --clear-groups";
 
 /// What shell commands do to a machine before the doctor comes; the last one runs it. `$D` is a directory, `$S` the daemon's.
 const MACHINES: &[(&str, &str)] = &[
-    ("secrets are files in memory that may be swapped", "exec setarch --uname-2.6 \"$@\""),
+    ("tasks may not start", "exec setarch --uname-2.6 \"$@\""),
     (
         "/dev/fuse does not open for this user",
         "touch $D/fuse; chmod 600 $D/fuse; mount --bind $D/fuse /dev/fuse; exec $U \"$@\"",

@@ -1,0 +1,81 @@
+//! Rollbacks, seen by tasks that log in to a real PostgreSQL.
+
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use tests::node::{clean, is_root, own_address};
+use tests::packages::debian_image;
+use tests::{Node, skipped, wait_until};
+
+/// Runs the server from the root `$1` at the address `$2`, until standard input ends. The user
+/// "app" has the password "two".
+const SERVER: &str = r#"
+cd "$1"
+mkdir -p dev
+mount --rbind /dev dev
+mount -t tmpfs none tmp
+mount -t tmpfs none etc
+echo nobody:x:65534:65534::/tmp:/bin/sh >etc/passwd
+echo two >etc/password
+bin=/$(echo usr/lib/postgresql/*/bin)
+inside="chroot --userspec=65534:65534 ."
+$inside $bin/initdb --no-sync -D /tmp/data -U app -A scram-sha-256 --pwfile /etc/password
+echo host all all 127.0.0.0/8 scram-sha-256 >tmp/data/pg_hba.conf
+$inside $bin/postgres -D /tmp/data -h "${2%:*}" -p "${2#*:}" -k "" -c dynamic_shared_memory_type=mmap &
+cat
+"#;
+
+/// Logs in again and again, and prints each change of the password or the result.
+const CLIENT: &str = r#"
+libraries=$(echo "$0"/lib/*-linux-gnu):$(echo "$0"/usr/lib/*-linux-gnu)
+while :; do
+    export PGPASSWORD=$(cat /run/secrets/db)
+    "$0"/lib/*-linux-gnu/ld-linux-*.so.? --library-path "$libraries" "$0"/usr/lib/postgresql/*/bin/psql \
+        "postgresql://app@$1/postgres" -c "" 2>/dev/null && now=accepted || now=refused
+    test "$now $PGPASSWORD" = "$before" || echo "$now $PGPASSWORD"
+    before="$now $PGPASSWORD"
+    sleep 0.3
+done
+"#;
+
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // This closes its standard input first.
+        self.0.wait().ok();
+    }
+}
+
+#[test]
+fn a_rollback_during_a_canary_keeps_every_login_working() {
+    let Some(node) = Node::for_test() else { return };
+    let Some(root) =
+        is_root().then(|| debian_image("postgresql", &["postgresql", "dash"])).flatten()
+    else {
+        return skipped("needs root and Debian's PostgreSQL");
+    };
+    let (root, address) = (root.to_str().unwrap(), own_address());
+    let mut server = clean(Path::new("unshare"));
+    server.args(["--mount", "--ipc", "--pid", "--fork", "sh", "-ec", SERVER, "sh", root, &address]);
+    let _server = Server(server.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+
+    let daemon = node.start_cluster();
+    node.secret("db", b"one");
+    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").said();
+    let create = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
+    let rest = ["--update-monitor", "1h", "--", "sh", "-c", CLIENT, root, &address];
+    node.coffer(&[&create[..], &rest].concat()).said();
+    let count = |text: &str| node.coffer(&["service", "logs", "web"]).said().matches(text).count();
+    wait_until("all tasks log in", || count("accepted two") == 3);
+
+    let canary = ["secret", "rotate", "--canary", "1", "--detach", "db", "-"];
+    node.coffer_reading(&canary, b"three").said();
+    wait_until("the canary is refused", || count("refused three") == 1);
+    let rollback = || node.coffer(&["secret", "rollback", "db"]);
+    assert_eq!(rollback().said(), "db: v3 -> v2 (canary aborted)\n");
+    wait_until("the canary logs in again", || count("accepted two") == 4);
+    assert_eq!(rollback().code, Some(1), "a repeated command does not go back further");
+    assert_eq!((count(" one"), count("refused three")), (0, 1));
+    daemon.end();
+}

@@ -1,0 +1,46 @@
+//! `audit reads` gives a complete answer, or says what is missing.
+
+use tests::{Node, Run, wait_until};
+
+fn readers(node: &Node, format: &str) -> Run {
+    node.coffer(&["audit", "reads", "--format", format, "pw"])
+}
+
+#[test]
+fn reads_are_summarized_by_reader_and_version_with_their_login_user() {
+    let Some(node) = Node::for_test() else { return };
+    if !tests::node::is_root() {
+        return tests::skipped("needs root");
+    }
+    let daemon = node.start_cluster();
+    node.secret("pw", b"one");
+    for _ in 0..120 {
+        node.coffer(&["secret", "read", "pw"]).said();
+    }
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    let mut by_sudo = node.coffer_command(&["secret", "read", "pw"]);
+    Run::of(by_sudo.env("SUDO_UID", "65534"), b"").said();
+    wait_until("all reads are counted", || {
+        let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
+        lines.contains("read 1 120\n") && lines.contains("read 2 1\n")
+    });
+    let format = "{{.Call}} {{.Version}} {{.LoginUser}}.";
+    let records = node.coffer(&["audit", "--object", "pw", "-n", "2", "--format", format]).said();
+    assert!(records.contains("Rotate 2 "), "{records}");
+    assert!(records.contains("Read 2 ") && !records.contains("Read 2 ."), "{records}");
+
+    node.coffer(&["exec", "--secret", "A=pw@1", "--secret", "B=pw@2", "--", "true"]).said();
+    wait_until("both versions of one call are counted", || {
+        let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
+        lines.contains("read 1 121\n") && lines.matches("read 2 1\n").count() == 2
+    });
+
+    let create = ["service", "create", "-d", "--name", "blind", "--isolation", "memory"];
+    node.coffer(&[&create[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat())
+        .said();
+    wait_until("the blind spot is named", || {
+        readers(&node, "table").stderr.contains("opens by service blind are not recorded")
+    });
+    assert!(readers(&node, "table").stderr.contains("blind has it in a variable"));
+    daemon.end();
+}

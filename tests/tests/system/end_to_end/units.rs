@@ -1,0 +1,71 @@
+//! Units of a real systemd as holders of secrets, on a host whose port 2377 is taken.
+
+use tests::wait_until;
+
+use super::clean_root::Machine;
+
+const OPT_IN: &str = "Environment=COFFER_ON_ROTATION=restart";
+
+/// Starts an instance of `shop@.service`, which appends the password to `/run/NAME.reads`.
+fn start(machine: &Machine, name: &str, settings: &str, then: &str) {
+    let unit = format!(
+        "[Service]\nLoadCredential=pw:/run/coffer/credentials.sock\n{settings}\n\
+         ExecStart=/bin/sh -c 'cat %d/pw >>/run/{name}.reads; {then}'"
+    );
+    machine.run(&format!("cat >/etc/systemd/system/shop@{name}.service <<'END'\n{unit}\nEND"));
+    machine.run(&format!("systemctl daemon-reload && systemctl start shop@{name}"));
+    wait_until("it has read the password", || reads(machine, name) == "1");
+}
+
+fn reads(machine: &Machine, name: &str) -> String {
+    machine.try_run(&format!("cat /run/{name}.reads")).stdout
+}
+
+#[test]
+fn units_hold_a_version_until_they_restart_and_only_those_that_opt_in_are_restarted() {
+    let Some(machine) = Machine::for_test() else { return };
+    machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
+    machine.run("apt-get install -y /media/coffer.deb");
+    let founded = machine.run("coffer swarm init --volumes");
+    assert!(founded.contains("192.0.2.1:2378"), "{founded}");
+    machine.run("printf 1 | coffer secret create pw -");
+    machine.run("coffer volume create shop --secret pw");
+    start(&machine, "restarted", OPT_IN, "grep -qv bad %d/pw && exec sleep infinity");
+    start(&machine, "plain", "", "exec sleep infinity");
+    start(&machine, "job", &format!("{OPT_IN}\nType=oneshot\nRemainAfterExit=yes"), "true");
+
+    // The port, the driver and the holders all outlive the daemon.
+    machine.run("systemctl restart coffer");
+    machine.run("test -S /run/docker/plugins/coffer.sock");
+    machine.run("printf 2 | coffer secret rotate pw -");
+    let consumers = || machine.try_run("coffer volume ps --format '{{.Name}} {{.Secrets}}'").stdout;
+    wait_until("one unit is restarted", || {
+        consumers()
+            == "shop@job.service pw@1\nshop@plain.service pw@1\nshop@restarted.service pw@2\n"
+    });
+    assert_eq!(["restarted", "plain", "job"].map(|name| reads(&machine, name)), ["12", "1", "1"]);
+    let holders = || machine.run("coffer secret versions --format '{{.Version}}:{{.Holders}}' pw");
+    assert_eq!(holders(), "2:2\n1:2\n");
+    assert!(machine.run("coffer status").contains("old versions are still in use: secret pw"));
+    let waited = machine.try_run("printf 2 | coffer secret rotate --wait --timeout 1s pw -");
+    assert_eq!(waited.code, Some(1), "{waited:?}");
+    assert!(waited.stderr.contains("unit shop@plain.service on "), "{waited:?}");
+
+    machine.run("systemctl restart shop@plain && systemctl stop shop@job");
+    wait_until("nothing holds the old version", || holders() == "2:3\n1:0\n");
+    wait_until("the audit names the units", || {
+        let readers = machine.run("coffer audit reads --format '{{.Reader}} {{.Version}}' pw");
+        ["job.service 1", "plain.service 2", "restarted.service 2"]
+            .iter()
+            .all(|reader| readers.contains(&format!("unit shop@{reader}\n")))
+    });
+
+    machine.run("systemctl stop shop@plain");
+    let failed = machine.try_run("printf bad | coffer secret rotate --wait pw -");
+    assert!(
+        failed.stderr.contains("shop@restarted.service failed after its restart"),
+        "{failed:?}"
+    );
+    machine.run("coffer secret rollback --wait pw");
+    assert_eq!(["restarted", "plain"].map(|name| reads(&machine, name)), ["12bad2", "12"]);
+}

@@ -1,0 +1,262 @@
+//! Containers that use a volume: how they are told of rotations, audited, and started after a reboot.
+
+use std::fs;
+use std::io::Read as _;
+use std::os::fd::AsRawFd as _;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::Signal;
+use tests::engine::Engine;
+use tests::wait::holds_for;
+use tests::{Node, Run, cluster, wait_until};
+
+use super::volumes::{link_driver, node_beside};
+
+/// Prints the password at its start and at each SIGHUP, and fails if it is "bad".
+const PROGRAM: &str = r#"show() { echo "read $(cat /run/secrets/pw)"; }
+trap show HUP; trap exit TERM; show
+test "$(cat /run/secrets/pw)" != bad || exit 3
+while :; do sleep 1 & wait; done"#;
+const RESTART: &str = "--label=coffer.on-rotation=restart";
+
+fn docker(engine: &Engine, args: &[&str]) -> Run {
+    let host = format!("unix://{}", engine.socket().display());
+    Run::of(engine.client().args(["--host", &host]).args(args), b"")
+}
+
+fn start(engine: &Engine, name: &str, flags: &[&str]) {
+    let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
+    let run = ["run", "-d", "--network=none", "--name", name, "--mount", mount];
+    docker(engine, &[&run, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).said();
+    wait_until("it has started", || !reads(engine, name).is_empty());
+}
+
+/// Removes containers, and then the engine's volume.
+fn remove(engine: &Engine, names: &[&str]) {
+    docker(engine, &[&["rm", "-f"], names].concat()).said();
+    docker(engine, &["volume", "rm", "shop"]).said();
+}
+
+/// Returns the values that a container has read, separated by spaces.
+fn reads(engine: &Engine, name: &str) -> String {
+    let log = docker(engine, &["logs", name]).stdout;
+    log.lines().filter_map(|line| line.strip_prefix("read ")).collect::<Vec<_>>().join(" ")
+}
+
+fn state(engine: &Engine, name: &str, field: &str) -> String {
+    let format = format!("{{{{.State.{field}}}}}");
+    docker(engine, &["inspect", "--format", &format, name]).said().trim_end().to_owned()
+}
+
+fn create_volume(node: &Node) {
+    node.secret("pw", b"one");
+    node.coffer(&["volume", "create", "shop", "--secret", "pw"]).said();
+}
+
+fn wait_for_consumers(node: &Node, expected: &str) {
+    let format = "{{.Name}} {{.Secrets}} {{.OnRotation}}";
+    wait_until(expected, || node.coffer(&["volume", "ps", "--format", format]).stdout == expected);
+}
+
+fn rotate(node: &Node, value: &str) -> Run {
+    node.coffer_reading(&["secret", "rotate", "--wait", "pw", "-"], value.as_bytes())
+}
+
+#[test]
+fn only_containers_that_opt_in_are_restarted_or_signaled() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    let daemon = node.start_cluster();
+    create_volume(&node);
+    start(&engine, "plain", &[]);
+    start(&engine, "restarted", &[RESTART]);
+    start(&engine, "signaled", &["--label=coffer.on-rotation=SIGHUP"]);
+    wait_for_consumers(&node, "plain pw@1 nothing\nrestarted pw@1 restart\nsignaled pw@1 signal\n");
+    let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
+    assert_eq!(holders.said(), "4\n", "the volume's files, and three containers");
+    let names = ["plain", "restarted", "signaled"];
+    let starts = || names.map(|name| state(&engine, name, "StartedAt"));
+    let before = starts();
+
+    let run = rotate(&node, "two");
+    assert_eq!(run.code, Some(0), "{run:?}\n{}", daemon.log());
+    assert_eq!(reads(&engine, "restarted"), "one two", "--wait returns after the restart");
+    wait_until("it has handled the signal", || reads(&engine, "signaled") == "one two");
+    assert_eq!(reads(&engine, "plain"), "one");
+    let after = starts();
+    assert_eq!([0, 1, 2].map(|at| after[at] == before[at]), [true, false, true]);
+
+    let format = "{{.Reader}} {{.Version}}";
+    wait_until("the audit names each container", || {
+        let readers = node.coffer(&["audit", "reads", "--format", format, "pw"]).stdout;
+        let expected = ["plain 1", "restarted 1", "restarted 2", "signaled 1", "signaled 2"];
+        expected.iter().all(|reader| readers.contains(&format!("container {reader}\n")))
+    });
+
+    assert_eq!(node.coffer(&["service", "ls", "-q"]).said(), "", "a volume is not listed");
+    let refused = node.coffer(&["service", "rm", "shop"]);
+    assert!(refused.stderr.contains("volume shop is in use by container"), "{refused:?}");
+    let unlabel = ["service", "update", "-d", "--label-rm", "coffer.volume", "shop"];
+    let hide = ["service", "create", "-d", "--name", "x", "-l", "coffer.volume", "--", "yes"];
+    for args in [&unlabel[..], &hide] {
+        assert!(node.coffer(args).stderr.contains("is reserved for volumes"), "{args:?}");
+    }
+    remove(&engine, &names);
+    wait_until("it can be removed", || node.coffer(&["volume", "rm", "shop"]).code == Some(0));
+    daemon.end();
+}
+
+/// Takes a lease on a file while its opens still wait to be observed. Then it prints a line, and
+/// keeps the lease until its input ends.
+const LEASE: &str = "import fcntl, signal, sys
+signal.signal(signal.SIGIO, signal.SIG_IGN)
+while True:
+    for _ in range(500): file = open(sys.argv[1])
+    try: fcntl.fcntl(file, fcntl.F_SETLEASE, getattr(fcntl, sys.argv[2])); break
+    except BlockingIOError: pass
+print(flush=True)
+sys.stdin.read()";
+/// The kernel makes other opens wait this long for a lease.
+const LEASE_BREAK: Duration = Duration::from_secs(45);
+
+#[test]
+fn a_hostile_reader_of_a_volume_stalls_nothing_and_leaves_a_gap() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    if Command::new("python3").arg("--version").output().is_err() {
+        return tests::skipped("needs python3");
+    }
+    let daemon = node.start_cluster();
+    create_volume(&node);
+    start(&engine, "web", &[]);
+    let path = format!("/proc/{}/root/run/secrets/pw", state(&engine, "web", "Pid"));
+
+    let pinned = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).unwrap();
+    for round in 0..20 {
+        assert_eq!(rotate(&node, &round.to_string()).code, Some(0));
+    }
+    fs::read(format!("/proc/self/fd/{}", pinned.as_raw_fd())).unwrap();
+    drop(pinned);
+    wait_until("an open of a forgotten revision is a gap", || {
+        node.coffer(&["audit", "reads", "pw"]).stderr.contains("a file of an earlier revision")
+    });
+
+    let lease = |kind| {
+        let mut python = Command::new("python3");
+        python.args(["-c", LEASE, &path, kind]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut holder = python.spawn().unwrap();
+        holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        (holder, Instant::now())
+    };
+    let (mut holder, begun) = lease("F_WRLCK");
+    assert_eq!(rotate(&node, "last").code, Some(0));
+    fs::read(&path).unwrap();
+    wait_until("other opens are recorded", || {
+        let format = "{{.Reader}} {{.Version}}";
+        node.coffer(&["audit", "reads", "--format", format, "pw"]).stdout.contains("process 22\n")
+    });
+    assert!(begun.elapsed() < LEASE_BREAK, "the observer waited for the lease");
+    holder.wait().unwrap();
+
+    let (mut holder, begun) = lease("F_RDLCK");
+    node.coffer(&["swarm", "leave", "--force"]).succeeded();
+    wait_until("the volume is emptied", || fs::metadata(&path).is_err());
+    assert!(begun.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
+    holder.wait().unwrap();
+    remove(&engine, &["web"]);
+    daemon.end();
+}
+
+#[test]
+fn restarts_roll_one_node_at_a_time_and_stop_at_a_failure() {
+    let Some(engines) = Engine::together(2) else { return };
+    let Some(manager) = node_beside(&engines[0]).map(Node::with_address) else { return };
+    let Some(worker) = node_beside(&engines[1]).map(Node::with_address) else { return };
+    let daemons = [manager.start_cluster(), worker.start()];
+    cluster::add_worker(&worker, &manager);
+    create_volume(&manager);
+    for engine in &engines {
+        start(engine, "web", &[RESTART]);
+    }
+    wait_for_consumers(&manager, &"web pw@1 restart\n".repeat(2));
+
+    assert_eq!(rotate(&manager, "two").code, Some(0));
+    let [first, second] = [0, 1].map(|at| {
+        let mut date = Command::new("date");
+        date.args(["+%s", "-d", &state(&engines[at], "web", "StartedAt")]);
+        Run::of(&mut date, b"").word().parse::<u64>().unwrap()
+    });
+    assert!(first.abs_diff(second) >= 5, "the second waits until the first has stayed up");
+
+    let run = rotate(&manager, "bad");
+    assert_eq!(run.code, Some(1), "{run:?}");
+    assert!(run.stderr.contains("container web failed after its restart: it exited"), "{run:?}");
+    holds_for("the other node is spared", Duration::from_secs(3), || {
+        let mut all = [0, 1].map(|at| reads(&engines[at], "web"));
+        all.sort();
+        all == ["one two", "one two bad"]
+    });
+    let is_warned = || manager.coffer(&["status"]).stdout.contains("restarts after a rotation");
+    assert!(is_warned());
+    let rollback = manager.coffer(&["secret", "rollback", "--wait", "pw"]);
+    assert!(
+        rollback.code == Some(0) && rollback.stdout.starts_with("pw: v3 -> v2\n"),
+        "{rollback:?}"
+    );
+    assert!(!is_warned());
+    let mut all = [0, 1].map(|at| reads(&engines[at], "web"));
+    all.sort();
+    assert_eq!(all, ["one two", "one two bad two"], "the failed container is started again");
+    for engine in &engines {
+        remove(engine, &["web"]);
+    }
+    for daemon in daemons {
+        daemon.kill();
+    }
+}
+
+#[test]
+fn containers_come_back_after_a_reboot_once_their_volume_is_served() {
+    let Some(mut engine) = Engine::for_test() else { return };
+    let Some(node) = node_beside(&engine) else { return };
+    let mut daemon = node.start_cluster();
+    create_volume(&node);
+    node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
+    let key = node.coffer(&["swarm", "unlock-key", "-q"]).said();
+    // A signal through the engine would count as a stop by hand.
+    start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
+    wait_for_consumers(&node, "web pw@1 signal\n");
+    assert_eq!(rotate(&node, "two").code, Some(0));
+    wait_until("it has handled the signal", || reads(&engine, "web") == "one two");
+    start(&engine, "stopped", &["--restart=unless-stopped"]);
+    start(&engine, "once", &[]);
+    docker(&engine, &["stop", "stopped"]).said();
+
+    // Docker comes up after a locked daemon, and then before the daemon.
+    for (is_daemon_first, expected) in [(true, "one two two"), (false, "one two two two")] {
+        engine.shut_down();
+        daemon.end_by(Signal::TERM);
+        forget_run_dir(&node);
+        let early = is_daemon_first.then(|| node.start());
+        engine.boot(&link_driver(&node));
+        assert_eq!(state(&engine, "web", "Status"), "exited");
+        let error = state(&engine, "web", "Error");
+        assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
+        daemon = early.unwrap_or_else(|| node.start());
+        node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said();
+        wait_until(&format!("it is started after: {error}"), || reads(&engine, "web") == expected);
+        let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));
+        assert_eq!(others, ["exited", "exited"]);
+    }
+    remove(&engine, &["web", "stopped", "once"]);
+    daemon.end();
+}
+
+/// Removes what a reboot removes: the run directory and the mounts in it.
+fn forget_run_dir(node: &Node) {
+    let mut unmount = Command::new("umount");
+    Run::of(unmount.args(["--recursive", "--lazy"]).arg(node.run_dir().join("volumes")), b"");
+    fs::remove_dir_all(node.run_dir()).unwrap();
+}

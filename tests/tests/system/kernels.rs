@@ -1,0 +1,86 @@
+//! Delivery of secrets on the kernels of long-term-support distributions (`tests/vm/run`).
+
+use std::fs;
+use std::process::Command;
+
+use tests::processes::first_with_argument;
+use tests::supervisor::kill_daemon;
+use tests::{Daemon, Node, binaries, wait_for, wait_until};
+
+/// The exit status of `tests/vm/run` when it cannot download what it needs.
+const UNAVAILABLE: i32 = 77;
+const ISOLATIONS: [&str; 3] = ["shared", "strict", "memory"];
+/// Prints the secret whenever it changes.
+const READER: &str = "while sleep 0.2; do read now </run/secrets/pw; \
+    [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done";
+
+#[test]
+fn secrets_are_delivered_on_linux_6_1() {
+    if !tests::node::is_root() {
+        return tests::skipped("needs root, so that the guest's root can read this host's files");
+    }
+    let output = Command::new(binaries::source_tree().join("tests/vm/run"))
+        .env("COFFER_VM_CACHE", binaries::folder())
+        .arg("6.1")
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", "kernels::opens_are_checked_through_rotation_and_takeover"])
+        .output()
+        .unwrap();
+    if output.status.code() == Some(UNAVAILABLE) {
+        return tests::skipped("needs an x86-64 host that can download Debian's QEMU and kernel");
+    }
+    let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && log.contains(" 1 passed"), "{log}");
+}
+
+#[test]
+fn opens_are_checked_through_rotation_and_takeover() {
+    let Some(node) = Node::for_test() else { return };
+    if !tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return tests::skipped("needs root and /dev/fuse");
+    }
+    let supervisor = Daemon::start(&node, node.supervisor());
+    node.coffer(&["swarm", "init"]).said();
+    node.secret("pw", b"one");
+    let tasks = ISOLATIONS.map(|isolation| start_reader(&node, isolation, isolation, "one"));
+    let readable = tasks.map(|pid| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_ok());
+    assert_eq!(readable, [false, false, true], "the host's root, in {ISOLATIONS:?}");
+    wait_until("admitted and refused opens are audited", || {
+        let opens = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).said();
+        opens.contains("\"OK\"") && opens.contains("\"PermissionDenied\"")
+    });
+    for _ in 0..100 {
+        fs::read(format!("/proc/{}/root/run/secrets/pw", tasks[0])).unwrap_err();
+    }
+
+    kill_daemon(&node);
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    for (service, pid) in ISOLATIONS.into_iter().zip(tasks) {
+        node.logs_with(service, "reads two");
+        assert_eq!(reader(&node, service), pid, "{service} was restarted");
+    }
+    wait_until("the audit says that the crash may have lost records", || {
+        node.coffer(&["audit", "reads", "pw"]).stderr.contains("cofferd was killed")
+    });
+    assert!(supervisor.log().matches("open refused").count() < 100, "refusals flood the log");
+    start_reader(&node, "later", "shared", "two");
+    supervisor.end();
+    node.assert_nothing_runs();
+}
+
+/// Starts a service, waits until it reads `value`, and returns its process ID.
+fn start_reader(node: &Node, name: &str, isolation: &str, value: &str) -> u32 {
+    let script = format!("{READER} # {}", marker(node, name));
+    let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
+    node.coffer(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat()).said();
+    node.logs_with(name, &format!("reads {value}"));
+    reader(node, name)
+}
+
+fn reader(node: &Node, service: &str) -> u32 {
+    wait_for("the task", || first_with_argument(&marker(node, service))).pid
+}
+
+fn marker(node: &Node, service: &str) -> String {
+    format!("{service}-of-{}", node.scratch().name())
+}
