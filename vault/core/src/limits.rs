@@ -132,6 +132,8 @@ pub const TARGET_DEPTH_MAX: usize = 8;
 pub const TEMPLATE_DEPTH_MAX: usize = 100;
 /// Bytes that filling in all templates of one task may move: part of a second, and sixty times the largest config.
 pub const TEMPLATE_WORK_MAX: usize = 64 << 20;
+/// The part of that which is done at once. Templates that need more wait for a thread of their own.
+pub const TEMPLATE_QUICK_WORK_MAX: usize = 1 << 20;
 /// Answers that are remembered, so that a request that is sent again acts once.
 pub const REQUESTS_KEPT: usize = 4_096;
 /// Objects that all of them together name: those of the fifty largest batches, some 15 MB.
@@ -151,6 +153,8 @@ pub const BATCH_MAX: usize = 10_000;
 /// Memory that secrets, configs and services may take, if the operator names no number: what a manager of 2 GiB can
 /// hold while a snapshot is being written.
 pub const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
+/// The percentage of that memory, and of all tasks, that one team may use: three more fit beside it.
+pub const PREFIX_SHARE_DEFAULT: u8 = 25;
 /// Values that are sealed anew with one command while a data key is rotated: a few milliseconds of work.
 pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
 /// Events that are remembered for watchers who come back.

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use crate::id::TaskId;
-use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_WORK_MAX};
+use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
 use crate::task::Facts;
 use crate::versioned::Class;
 use parse::Node;
@@ -22,6 +22,9 @@ use value::Value;
 
 /// The only driver there is.
 pub const DRIVER: &str = "golang";
+
+/// Parsing a byte costs this many times as much as copying it.
+const PARSE_COST: usize = 4;
 
 /// A driver of templates that is none. Swarm takes any, and no task starts then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -107,8 +110,33 @@ pub enum Asked {
 pub type Answers<'a> = dyn FnMut(Asked, &str) -> Option<Vec<u8>> + 'a;
 
 /// What it has cost so far to fill in templates of one task.
-#[derive(Default)]
-pub struct Effort(Cell<usize>);
+pub struct Effort {
+    spent: Cell<usize>,
+    limit: usize,
+}
+
+impl Default for Effort {
+    fn default() -> Self {
+        Self { spent: Cell::new(0), limit: TEMPLATE_WORK_MAX }
+    }
+}
+
+impl Effort {
+    /// Returns an allowance that is small enough to spend on a thread that others share.
+    pub fn quick() -> Self {
+        Self { limit: TEMPLATE_QUICK_WORK_MAX, ..Self::default() }
+    }
+
+    /// Returns whether a template has failed for lack of allowance.
+    pub fn is_exhausted(&self) -> bool {
+        self.spent.get() > self.limit
+    }
+
+    fn spend(&self, bytes: usize) -> Result<(), Fault> {
+        self.spent.set(self.spent.get().saturating_add(bytes));
+        if self.is_exhausted() { Err(Fault::Work) } else { Ok(()) }
+    }
+}
 
 /// What a template may say of its task and node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +162,13 @@ impl Template {
         Ok(Self { nodes, named })
     }
 
+    /// Reads a template, and counts that as work.
+    pub fn parse_within(text: &[u8], work: &Effort) -> Result<Self, TemplateError> {
+        let spent = work.spend(text.len().saturating_mul(PARSE_COST));
+        spent.map_err(|fault| TemplateError { line: 1, fault })?;
+        Self::parse(text)
+    }
+
     /// Fills it in. Without `answers` it has the subject alone.
     pub fn fill(
         &self,
@@ -141,6 +176,9 @@ impl Template {
         answers: Option<&mut Answers<'_>>,
         work: &Effort,
     ) -> Result<Vec<u8>, TemplateError> {
+        // The subject has a copy of the labels.
+        let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
+        work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
         Run::of(&self.named, answers, work).fill(&self.nodes, subject.value())
     }
 }
@@ -154,7 +192,7 @@ pub fn fill_text(
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    let filled = Template::parse(text.as_bytes())?.fill(subject, None, work)?;
+    let filled = Template::parse_within(text.as_bytes(), work)?.fill(subject, None, work)?;
     Ok(String::from_utf8_lossy(&filled).into_owned())
 }
 

@@ -111,11 +111,6 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Join => match values {
             [Value::Text(separator), words @ ..] => {
                 let words: Vec<_> = words.iter().map(printed).collect();
-                // Between words there are fewer separators than there are words.
-                let bytes = separator.len().saturating_mul(words.len());
-                if bytes > TEMPLATE_WORK_MAX {
-                    return Err(Fault::Work);
-                }
                 Ok(Value::text(words.join(&separator[..])))
             }
             _ => Err(Fault::Arguments),

@@ -6,10 +6,14 @@ use super::functions::{self, Function};
 use super::parse::{Base, By, Choice, Node, Operand, Pipe};
 use super::value::Value;
 use super::{Answers, Asked, Effort, Fault, TemplateError};
-use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_WORK_MAX};
+use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
 
 /// What a step costs beside the bytes that it moves.
 const STEP: usize = 64;
+/// The most comparisons that finding a name in a map takes.
+const LOOKUP_STEPS: usize = 32;
+/// Escaping a byte costs this many times as much as copying it, and may give several bytes.
+const ESCAPE_COST: usize = 16;
 
 /// Where to go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +51,12 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn spend(&mut self, bytes: usize) -> Result<(), Fault> {
-        let spent = self.work.0.get().saturating_add(bytes).saturating_add(STEP);
-        self.work.0.set(spent);
-        if spent > TEMPLATE_WORK_MAX { Err(Fault::Work) } else { Ok(()) }
+        self.work.spend(bytes.saturating_add(STEP))
+    }
+
+    /// Pays for comparing a name with so many others.
+    fn spend_on_name(&mut self, name: &[u8], others: usize) -> Result<(), Fault> {
+        self.spend(name.len().saturating_add(1).saturating_mul(others))
     }
 
     fn walk(&mut self, nodes: &'a [Node], dot: &Value) -> Result<Flow, TemplateError> {
@@ -109,7 +116,7 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn keep(&mut self, name: &'a str, value: Value, is_new: bool) -> Result<(), Fault> {
-        self.spend(self.variables.len())?;
+        self.spend_on_name(name.as_bytes(), self.variables.len())?;
         if is_new {
             self.variables.push((name, value));
             return Ok(());
@@ -189,8 +196,8 @@ impl<'a, 'b> Run<'a, 'b> {
         let error = |fault| TemplateError { line, fault };
         let with = with.map(|pipe| self.commands(&pipe.commands, dot)).transpose();
         let with = with.map_err(error)?.unwrap_or(Value::Nil);
+        self.spend_on_name(name, LOOKUP_STEPS.min(self.named.len())).map_err(error)?;
         let nodes = self.named.get(name).ok_or_else(|| error(Fault::Named))?;
-        self.spend(0).map_err(error)?;
         // It knows none of the variables here.
         let known = std::mem::replace(&mut self.variables, vec![("", with.clone())]);
         self.within(nodes, &with, line)?;
@@ -253,7 +260,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let base = match &operand.base {
             Base::Dot => dot.clone(),
             Base::Variable(name) => {
-                self.spend(self.variables.len())?;
+                self.spend_on_name(name.as_bytes(), self.variables.len())?;
                 let known = self.variables.iter().rfind(|(known, _)| known == name);
                 known.ok_or(Fault::Variable)?.1.clone()
             }
@@ -261,19 +268,27 @@ impl<'a, 'b> Run<'a, 'b> {
             Base::Value(value) => value.clone(),
             Base::Commands(commands) => self.commands(commands, dot)?,
         };
-        operand.fields.iter().try_fold(base, |value, name| value.field(name))
+        operand.fields.iter().try_fold(base, |value, name| {
+            self.spend_on_name(name.as_bytes(), LOOKUP_STEPS)?;
+            value.field(name)
+        })
     }
 
     fn call(&mut self, function: Function, values: &[Value]) -> Result<Value, Fault> {
-        // No function makes much more than it is given.
         let weight = values.iter().map(Value::weight).fold(0, usize::saturating_add);
-        self.spend(weight)?;
+        let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
+        let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
+        self.spend(weight.saturating_mul(cost))?;
         let Some(asked) = function.asked() else {
+            if let (Function::Join, [separator, words @ ..]) = (function, values) {
+                self.spend(separator.weight().saturating_mul(words.len()))?;
+            }
             let value = functions::call(function, values)?;
             self.spend(value.weight())?;
             return Ok(value);
         };
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
+        self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
         let answers = self.answers.as_mut().ok_or(Fault::Elsewhere)?;
         let name = std::str::from_utf8(name).unwrap_or_default();
         let answer = answers(asked, name);

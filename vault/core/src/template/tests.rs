@@ -194,6 +194,20 @@ fn no_template_takes_more_than_its_bounds() {
 }
 
 #[test]
+fn long_names_count_as_work() {
+    let name = "n".repeat(100_000);
+    for text in [
+        format!("{{{{${name} := 1}}}}{{{{range 1000}}}}{{{{${name}}}}}{{{{end}}}}"),
+        format!("{{{{${name} := 1}}}}{{{{range 1000}}}}{{{{${name} = 2}}}}{{{{end}}}}"),
+        format!(
+            "{{{{define `{name}`}}}}{{{{end}}}}{{{{range 1000}}}}{{{{template `{name}`}}}}{{{{end}}}}"
+        ),
+    ] {
+        assert_eq!(filled(&text).err(), Some(Fault::Work), "{}", text.replace(&name, "NAME"));
+    }
+}
+
+#[test]
 fn texts_that_are_no_secrets_have_the_subject_alone() {
     let facts = facts(1);
     let (node_id, hostname, os, architecture) = ("n", "h", "linux", "x86_64");
