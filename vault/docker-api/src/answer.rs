@@ -4,6 +4,7 @@ use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -12,6 +13,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, SERVER};
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
 
 use crate::Backend;
@@ -42,7 +44,33 @@ pub(crate) fn reserved(backend: &Backend, response: Response<Body>) -> Answer {
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     let reserved =
         Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
-    Ok(response.map(|body| Pieces { body, rest: Bytes::new(), _reserved: reserved }.boxed_unsync()))
+    Ok(holding(response, reserved))
+}
+
+fn holding(response: Response<Body>, reserved: OwnedSemaphorePermit) -> Response<Body> {
+    response.map(|body| Pieces { body, rest: Bytes::new(), _reserved: reserved }.boxed_unsync())
+}
+
+/// The memory of one list in KiB: a page, its JSON, and what is kept of earlier pages.
+const LIST_KIB: u32 = 16 << 10;
+/// How long a list waits for the caller's other lists.
+const LIST_PATIENCE: Duration = Duration::from_secs(20);
+
+/// Makes a list once the caller has room for another, and keeps that room until it is sent.
+pub(crate) async fn in_turn(backend: &Backend, list: impl Future<Output = Answer>) -> Answer {
+    let (response, room) = with_room(backend, list).await?;
+    Ok(holding(response, room))
+}
+
+/// Does work that needs the memory of a list, once the caller has room for it.
+pub(crate) async fn with_room<T>(
+    backend: &Backend,
+    work: impl Future<Output = Result<T, Refused>>,
+) -> Result<(T, OwnedSemaphorePermit), Refused> {
+    let room =
+        timeout(LIST_PATIENCE, Arc::clone(&backend.lists).acquire_many_owned(LIST_KIB)).await;
+    let room = room.ok().and_then(Result::ok).ok_or_else(too_many)?;
+    Ok((work.await?, room))
 }
 
 /// A body in pieces: the next one is asked for once the last one is nearly sent.

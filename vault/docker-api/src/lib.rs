@@ -62,6 +62,8 @@ pub struct Backend {
     pub chance: fn() -> [u8; 4],
     /// The caller's memory quota for request bodies, in KiB.
     pub quota: Arc<Semaphore>,
+    /// The same for lists, which wait until there is room.
+    pub lists: Arc<Semaphore>,
     /// Keeps a change that needs several calls going when its client disconnects.
     pub protect: Protect,
 }

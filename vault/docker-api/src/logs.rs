@@ -10,7 +10,7 @@ use proto::v1;
 use tokio_stream::StreamExt as _;
 
 use crate::Backend;
-use crate::answer::{Answer, plain};
+use crate::answer::{self, Answer, plain};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
@@ -50,9 +50,9 @@ pub(crate) async fn of_task(
     query: &Query,
     version: u32,
 ) -> Answer {
-    let (task, shown) = tasks::find(backend, reference).await?;
     // As the task's template is shown, for clients go by that.
-    let is_raw = !task.is_outdated && shown.service(&task).is_some_and(|of| of.spec.task.has_tty());
+    let (task, is_raw) =
+        answer::with_room(backend, tasks::find_with_tty(backend, reference)).await?.0;
     follow(backend, (task.service_id, is_raw), Some(task.id), query, version).await
 }
 

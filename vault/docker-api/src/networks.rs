@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::TryStreamExt as _;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
@@ -104,7 +105,8 @@ async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network
 
 async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
     let mut all: BTreeMap<String, Network> = BTreeMap::new();
-    for service in services::all(backend).await? {
+    let mut services = services::all(backend).await?;
+    while let Some(service) = services.try_next().await? {
         let stack = service.spec.labels.as_map().get(STACK);
         for Attachment { network: name, .. } in service.spec.task.networks() {
             let network = all.entry(name.clone()).or_default();

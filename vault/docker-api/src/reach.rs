@@ -4,16 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1;
-use service_spec::Service;
 use vault_core::service::ACROSS_NODES;
 
-/// Says so in the error of each such task. `engines` are the nodes that are stock engines: they have no such networks.
-pub(crate) fn warn(tasks: &mut [v1::Task], services: &[Service], engines: &BTreeSet<String>) {
-    let services: BTreeMap<_, _> = services.iter().map(|one| (one.id.as_str(), one)).collect();
+/// Says so in the error of each such task. `networks` has those of each service, by its ID.
+/// `engines` are the nodes that are stock engines: they have no such networks.
+pub(crate) fn warn(
+    tasks: &mut [v1::Task],
+    networks: &BTreeMap<String, Vec<String>>,
+    engines: &BTreeSet<String>,
+) {
     let networks_of = |task: &v1::Task| {
-        let service = services.get(task.service_id.as_str());
-        let service = service.filter(|_| task.state() == v1::TaskState::Running);
-        service.into_iter().flat_map(|service| service.spec.task.networks()).map(|one| &one.network)
+        networks
+            .get(&task.service_id)
+            .filter(|_| task.state() == v1::TaskState::Running)
+            .into_iter()
+            .flatten()
     };
     // By network and service: the nodes where it is found.
     let mut found: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
@@ -42,24 +47,13 @@ pub(crate) fn warn(tasks: &mut [v1::Task], services: &[Service], engines: &BTree
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-    use service_spec::docker;
-    use service_spec::given::Given;
-
     use super::*;
-
-    fn service(name: &str, network: &str) -> Service {
-        let task =
-            json!({ "ContainerSpec": { "Image": "box" }, "Networks": [{ "Target": network }] });
-        let given = json!({ "Name": name, "TaskTemplate": task });
-        let spec = docker::read(Given::of(&given).unwrap(), None).unwrap().spec;
-        let spec = Some(service_spec::message::spec_to(&spec));
-        v1::Service { id: name.to_owned(), spec, ..v1::Service::default() }.try_into().unwrap()
-    }
 
     #[test]
     fn a_task_is_told_of_a_service_of_its_network_that_runs_on_other_nodes_alone() {
-        let services = [service("web", "shop"), service("db", "shop"), service("blog", "other")];
+        let services = [("web", "shop"), ("db", "shop"), ("blog", "other")];
+        let services =
+            services.map(|(id, network)| (id.to_owned(), vec![network.to_owned()])).into();
         let places = [
             ("web", "a"),
             ("db", "a"),

@@ -78,13 +78,23 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let reserved = Arc::clone(&backend.quota).try_acquire_many_owned(length);
     let reserved = reserved.map_err(|_| answer::too_many())?;
     if let ["networks", rest @ ..] = names.as_slice() {
-        return networks::answer(backend, rest, &query, request).await;
+        return answer::in_turn(
+            backend,
+            Box::pin(networks::answer(backend, rest, &query, request)),
+        )
+        .await;
     }
     if ["GET", "HEAD"].contains(&method.as_str()) {
         if names == ["events"] {
             return Box::pin(events::follow(backend, &query, request)).await;
         }
-        return look(backend, &names, &query, version).await;
+        let looked = Box::pin(look(backend, &names, &query, version));
+        return match names.as_slice() {
+            ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _] => {
+                answer::in_turn(backend, looked).await
+            }
+            _ => looked.await,
+        };
     }
     let (head, body) = request.into_parts();
     let body =

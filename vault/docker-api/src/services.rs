@@ -1,7 +1,9 @@
 //! `/services`.
 
+use std::future::ready;
 use std::sync::Arc;
 
+use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hyper::StatusCode;
 use proto::v1;
 use serde_json::{Value, json};
@@ -12,7 +14,7 @@ use service_spec::message::{self, MessageError};
 use vault_core::service::{Word, name_for_unnamed};
 
 use crate::Backend;
-use crate::answer::{Answer, created, done, ok};
+use crate::answer::{self, Answer, created, done, ok};
 use crate::calls::{self, ask};
 use crate::credentials;
 use crate::query::Query;
@@ -21,19 +23,28 @@ use crate::refused::Refused;
 const PAGE: u32 = 1_000;
 const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 
-pub(crate) async fn all(backend: &Backend) -> Result<Vec<Service>, Refused> {
-    let (mut services, mut after) = (Vec::new(), String::new());
-    loop {
-        let request = v1::ListServicesRequest { limit: PAGE, after, with_volumes: false };
-        let page = ask(calls::services(&backend.calls).list_services(request)).await?;
-        for service in page.services {
-            services.push(known(service)?);
+/// Returns all services, with one page in memory at a time. The first page is fetched at once, so
+/// that a refusal can be the status of the answer.
+pub(crate) async fn all(
+    backend: &Backend,
+) -> Result<BoxStream<'static, Result<Service, Refused>>, Refused> {
+    let (first, backend) = (page(backend, String::new()).await?, backend.clone());
+    let next = Some(first.next).filter(|next| !next.is_empty());
+    let rest = stream::try_unfold(next, move |next| {
+        let backend = backend.clone();
+        async move {
+            let Some(after) = next else { return Ok::<_, Refused>(None) };
+            let page = page(&backend, after).await?;
+            let next = Some(page.next).filter(|next| !next.is_empty());
+            Ok(Some((stream::iter(page.services).map(known), next)))
         }
-        if page.next.is_empty() {
-            return Ok(services);
-        }
-        after = page.next;
-    }
+    });
+    Ok(stream::iter(first.services).map(known).chain(rest.try_flatten()).boxed())
+}
+
+async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, Refused> {
+    let request = v1::ListServicesRequest { limit: PAGE, after, with_volumes: false };
+    ask(calls::services(&backend.calls).list_services(request)).await
 }
 
 /// Behind this socket the manager is of this very version.
@@ -50,7 +61,7 @@ pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, 
 pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
-    let is_wanted = |service: &&Service| {
+    let is_wanted = move |service: &Service| {
         let spec = &service.spec;
         wanted.admits("id", |id| service.id.starts_with(id))
             && wanted.admits("name", |name| spec.name.as_str().starts_with(name))
@@ -59,12 +70,10 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
             && wanted.admits_labels("label", spec.labels.as_map())
     };
     let with_tasks = query.flag("status");
-    let services = all(backend).await?;
-    ok(&services
-        .iter()
-        .filter(is_wanted)
-        .map(|service| docker::service(service, with_tasks))
-        .collect())
+    let services = all(backend).await?.try_filter(move |service| ready(is_wanted(service)));
+    answer::list(
+        services.map_ok(move |one| docker::service(&one, with_tasks).to_string().into_bytes()),
+    )
 }
 
 pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {

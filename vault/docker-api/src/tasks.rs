@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::{TryStreamExt as _, stream};
 use proto::v1;
 use serde_json::{Value, json};
 use service_spec::{Service, docker, message};
+use vault_core::filter::Pairs;
+use vault_core::service::ServiceSpec;
 use vault_core::task::TaskState;
 
 use crate::Backend;
@@ -36,19 +39,36 @@ const STATES: &[&str] = &[
     "orphaned",
 ];
 
-/// All tasks, those that no node takes too, and what there is to show of their services.
-async fn all(backend: &Backend) -> Result<(Vec<v1::Task>, Shown), Refused> {
+/// The templates that one list keeps in memory. Others are fetched again when their tasks are sent.
+const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
+
+/// Returns all tasks, including those that no node takes, and what they need of their services.
+/// `wanted` has the filters on labels.
+async fn all(backend: &Backend, wanted: &Pairs) -> Result<(Vec<v1::Task>, Outlines), Refused> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = ask(calls::services(&backend.calls).tasks(request)).await?.tasks;
-    let services = services::all(backend).await?;
-    let waiting: Vec<_> = services.iter().flat_map(|service| waiting(service, &tasks)).collect();
-    tasks.extend(waiting);
-    if services.iter().any(|service| !service.spec.task.networks().is_empty()) {
+    let (mut services, mut outlines) = (services::all(backend).await?, Outlines::new());
+    let (mut networks, mut bytes) = (BTreeMap::new(), 0_u64);
+    while let Some(service) = services.try_next().await? {
+        tasks.extend(waiting(&service, &tasks));
+        let Service { id, spec, job, .. } = service;
+        let names: Vec<_> = spec.task.networks().iter().map(|one| one.network.clone()).collect();
+        networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
+        bytes = bytes.saturating_add(spec.memory_bytes());
+        let outline = Outline {
+            has_labels: wanted.admits_labels("label", spec.labels.as_map()),
+            has_tty: spec.task.has_tty(),
+            iteration: job.map(|job| job.iteration),
+            spec: (bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
+        };
+        outlines.insert(id, outline);
+    }
+    if !networks.is_empty() {
         let nodes = nodes::all(backend).await?.nodes.into_iter();
         let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
-        reach::warn(&mut tasks, &services, &engines);
+        reach::warn(&mut tasks, &networks, &engines);
     }
-    Ok((tasks, Shown::new(services)))
+    Ok((tasks, outlines))
 }
 
 /// Digits of a slot in the ID of a task that is not there yet.
@@ -105,38 +125,52 @@ fn state(state: v1::TaskState) -> String {
     state.as_str_name().trim_start_matches("TASK_STATE_").to_lowercase()
 }
 
-pub(crate) struct Shown {
-    /// By their IDs, each with the template of its tasks.
-    services: BTreeMap<String, (Service, Value)>,
+/// What a list of tasks keeps of one service.
+struct Outline {
+    has_labels: bool,
+    has_tty: bool,
+    /// Set for a job.
+    iteration: Option<u64>,
+    spec: Option<ServiceSpec>,
+}
+
+/// By the IDs of the services.
+type Outlines = BTreeMap<String, Outline>;
+
+/// Turns tasks into JSON, with the template of one service in memory at a time.
+struct Shown {
+    backend: Backend,
+    services: Outlines,
+    /// The service of the last task, and its template unless it is gone.
+    last: (String, Option<Value>),
 }
 
 impl Shown {
-    fn new(services: Vec<Service>) -> Self {
-        let of = |service: Service| {
-            let template = docker::task(&service.spec);
-            (service.id.clone(), (service, template))
-        };
-        Self { services: services.into_iter().map(of).collect() }
+    fn new(backend: &Backend, services: Outlines) -> Self {
+        Self { backend: backend.clone(), services, last: (String::new(), None) }
     }
 
-    pub(crate) fn service(&self, task: &v1::Task) -> Option<&Service> {
-        self.services.get(&task.service_id).map(|(service, _)| service)
-    }
-
-    fn labels(&self, task: &v1::Task) -> BTreeMap<String, String> {
-        self.service(task).map(|of| of.spec.labels.as_map().clone()).unwrap_or_default()
+    async fn show(&mut self, task: &v1::Task) -> Value {
+        if self.last.0 != task.service_id {
+            let template = match self.services.get(&task.service_id) {
+                Some(Outline { spec: Some(spec), .. }) => Some(docker::task(spec)),
+                Some(_) => services::find(&self.backend, &task.service_id)
+                    .await
+                    .ok()
+                    .map(|one| docker::task(&one.spec)),
+                None => None,
+            };
+            self.last = (task.service_id.clone(), template);
+        }
+        self.task(task)
     }
 
     /// Of an earlier specification only the beginning is known by now: the image, or the command.
     fn template(&self, task: &v1::Task) -> Value {
-        let template = self.services.get(&task.service_id).map(|(_, template)| template.clone());
-        match template.filter(|_| !task.is_outdated) {
-            Some(template) => template,
-            None => {
-                let image = task.command.split(' ').next();
-                json!({ "ContainerSpec": { "Image": image }, "ForceUpdate": 0 })
-            }
-        }
+        self.last.1.as_ref().filter(|_| !task.is_outdated).cloned().unwrap_or_else(|| {
+            let image = task.command.split(' ').next();
+            json!({ "ContainerSpec": { "Image": image }, "ForceUpdate": 0 })
+        })
     }
 
     fn task(&self, task: &v1::Task) -> Value {
@@ -166,14 +200,14 @@ impl Shown {
             "Spec": self.template(task),
             "ServiceID": task.service_id,
         });
-        let job = self.service(task).and_then(|service| service.job);
+        let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
         // Swarm counts the slots of a job from 0, and its client waits for each of them.
         let slot = task.slot.saturating_sub(job.is_some().into());
         if slot != 0 {
             shown["Slot"] = slot.into();
         }
         if let Some(job) = job.filter(|_| !task.is_outdated) {
-            shown["JobIteration"] = json!({ "Index": job.iteration });
+            shown["JobIteration"] = json!({ "Index": job });
         }
         shown["NodeID"] = task.node_id.as_str().into();
         shown["Status"] = status;
@@ -185,23 +219,24 @@ impl Shown {
 pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
-    let (tasks, shown) = all(backend).await?;
+    let (mut tasks, services) = all(backend, &wanted).await?;
     let v1::ListNodesResponse { self_id: own, nodes, .. } = nodes::all(backend).await?;
     // Labels go with their service. A client that waits for the end of a stack that is gone is shown all tasks that are still
     // ending without a service: it had better wait for too many than start a second database.
-    let has_labels = |(service, _): &(Service, Value)| {
-        wanted.admits_labels("label", service.spec.labels.as_map())
-    };
     let is_stack_gone =
-        query.text("filters").contains(STACK) && !shown.services.values().any(has_labels);
+        query.text("filters").contains(STACK) && !services.values().any(|one| one.has_labels);
+    let has_labels = |task: &v1::Task| {
+        let without = || wanted.admits_labels("label", &BTreeMap::new());
+        services.get(&task.service_id).map_or_else(without, |service| service.has_labels)
+    };
     let is_ending = |task: &v1::Task| {
-        shown.service(task).is_none()
+        !services.contains_key(&task.service_id)
             && task.state() <= v1::TaskState::Running
             && nodes
                 .iter()
                 .any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
     };
-    let is_wanted = |task: &&v1::Task| {
+    let is_wanted = |task: &v1::Task| {
         let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
         let name = format!("{}.{slot}.{}", task.service_name, task.id);
         let desired = state(task.desired_state());
@@ -221,23 +256,37 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
             })
             && wanted.admits("runtime", |runtime| runtime == "container")
             && wanted.admits("_up-to-date", |wanted| (wanted == "true") != task.is_outdated)
-            && (wanted.admits_labels("label", &shown.labels(task))
-                || is_stack_gone && is_ending(task))
+            && (has_labels(task) || is_stack_gone && is_ending(task))
     };
-    let tasks: Vec<v1::Task> = tasks.iter().filter(is_wanted).cloned().collect();
+    tasks.retain(is_wanted);
+    tasks.sort_by(|one, other| one.service_id.cmp(&other.service_id));
     // A template can be long, and each task has its own copy.
-    let parts = tasks.into_iter().map(move |task| Ok(shown.task(&task).to_string().into_bytes()));
-    answer::list(tokio_stream::iter(parts))
+    let start = (tasks.into_iter(), Shown::new(backend, services));
+    answer::list(stream::unfold(start, async |(mut tasks, mut shown)| {
+        let text = shown.show(&tasks.next()?).await.to_string();
+        Some((Ok(text.into_bytes()), (tasks, shown)))
+    }))
 }
 
-pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<(v1::Task, Shown), Refused> {
-    let (tasks, shown) = all(backend).await?;
+/// Returns a task, and whether it is shown with a terminal.
+pub(crate) async fn find_with_tty(
+    backend: &Backend,
+    reference: &str,
+) -> Result<(v1::Task, bool), Refused> {
+    let (task, services) = find(backend, reference).await?;
+    let has_tty =
+        !task.is_outdated && services.get(&task.service_id).is_some_and(|one| one.has_tty);
+    Ok((task, has_tty))
+}
+
+async fn find(backend: &Backend, reference: &str) -> Result<(v1::Task, Outlines), Refused> {
+    let (tasks, services) = all(backend, &Query::default().wanted(FILTERS)?).await?;
     let mut fitting = tasks.into_iter().filter(|task| task.id.starts_with(reference));
     let missing =
         || Refused::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
     let first = fitting.next().filter(|_| !reference.is_empty()).ok_or_else(missing)?;
     match fitting.count() {
-        0 => Ok((first, shown)),
+        0 => Ok((first, services)),
         others => Err(Refused::bad(format!(
             "task {reference} is ambiguous ({} matches found)",
             others.saturating_add(1)
@@ -246,14 +295,14 @@ pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<(v1::Task
 }
 
 pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
-    let (task, shown) = find(backend, reference).await?;
-    ok(&shown.task(&task))
+    let (task, services) = find(backend, reference).await?;
+    ok(&Shown::new(backend, services).show(&task).await)
 }
 
 #[cfg(test)]
 mod tests {
     use vault_core::name::ServiceName;
-    use vault_core::service::{RestartCondition, ServiceSpec, TaskSpec};
+    use vault_core::service::{RestartCondition, TaskSpec};
 
     use super::*;
 
