@@ -113,6 +113,11 @@ impl<'a> Jwt<'a> {
         digest(&SHA256, self.signed.as_bytes()).as_ref().try_into().unwrap_or_default()
     }
 
+    /// Returns whether it names this audience. That is not verified yet.
+    pub fn claims_audience(&self, audience: &str) -> bool {
+        Claims(&self.claims).texts("aud").any(|one| one == audience)
+    }
+
     /// Its claims, if one of these keys signed it, for this audience, and it holds now.
     pub fn verify(
         &self,

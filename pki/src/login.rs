@@ -93,12 +93,12 @@ pub fn message(cluster: &str, challenge: &[u8], session: &KeyDigest) -> Vec<u8> 
     parts.into_iter().flat_map(ssh::with_length).collect()
 }
 
-/// The cluster that an API root was made for. A manager that was taken over could name another one, to be given a JWT for that.
-pub fn cluster_of(root_pem: &str) -> Option<String> {
-    let der = pem::pem_to_der(root_pem).ok()?.pop()?;
-    let (_, root) = x509_parser::parse_x509_certificate(&der).ok()?;
-    let name = root.subject().iter_common_name().next()?.as_str().ok()?;
-    name.strip_prefix(ROOT_NAME).map(str::to_owned)
+/// Returns the audience of a JWT that the client asks for by itself.
+///
+/// It names the root that the client has pinned. A cluster's ID would not do, because a hostile
+/// cluster could claim another's ID, and use the JWT there.
+pub fn audience(root: &RootDigest) -> String {
+    format!("coffer:root-{}", base36::format(root.bytes(), DIGEST_DIGITS))
 }
 
 /// One certificate in PEM.

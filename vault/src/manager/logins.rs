@@ -7,6 +7,7 @@ use std::sync::Arc;
 use pki::access_token::AccessToken;
 use pki::jwt::{self, Expected, Jwt, JwtError};
 use pki::public::KeyDigest;
+use pki::token::RootDigest;
 use vault_core::access::{
     AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
 };
@@ -117,6 +118,11 @@ impl Manager {
         context: &RequestContext,
     ) -> Result<JwtEntry, JwtLoginError> {
         let own = jwt::audience(self.membership.cluster.as_str());
+        let root = self.consensus.with_state(|state| {
+            Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
+        });
+        let pinned = root.as_ref().map(pki::login::audience);
+        let own = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(own);
         let expected = Expected {
             issuer: issuer.url.as_str(),
             audience: issuer.client.as_ref().map_or(&own, |client| &client.id),

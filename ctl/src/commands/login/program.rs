@@ -8,7 +8,6 @@ use hyper::Request;
 use hyper::header::AUTHORIZATION;
 use hyper::header::HeaderValue;
 use pki::access_token::AccessToken;
-use pki::jwt;
 use pki::jwt::JWT_BYTES_MAX;
 use pki::jwt::Jwt;
 use pki::url::HttpsUrl;
@@ -58,8 +57,6 @@ pub(super) enum CredentialError {
     Missing,
     #[error("{GITHUB_URL} or {GITHUB_BEARER} is not as GitHub Actions sets it")]
     GitHub,
-    #[error("the API root names no cluster")]
-    Root,
 }
 
 impl Credential {
@@ -109,9 +106,7 @@ impl Credential {
             }
             Self::Jwt(jwt) => jwt.to_string(),
             Self::GitHub { url, bearer } => {
-                let cluster = pki::login::cluster_of(&entrance.challenge(None).await?.root);
-                ask_github(url, bearer, &jwt::audience(&cluster.ok_or(CredentialError::Root)?))
-                    .await?
+                ask_github(url, bearer, &pki::login::audience(&entrance.root)).await?
             }
         };
         Ok(LoginRequest { jwt, ..LoginRequest::default() })

@@ -150,6 +150,7 @@ impl State {
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
         let body = match (self.manner, path.strip_prefix("/job?api-version=2.0&audience=")) {
             (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
+                assert!(audience.starts_with("coffer%3Aroot-"), "a cluster chose it: {audience}");
                 json!({"value": self.sign(&audience.replace("%3A", ":"), &self.job)}).to_string()
             }
             (_, Some(_)) => return Some(("401 Unauthorized".into(), String::new())),
