@@ -1,4 +1,4 @@
-//! The signals that ask this program to end: Ctrl-C, a closed terminal, a service manager's stop.
+//! The signals that ask this program to end: Ctrl-C, Ctrl-\, a closed terminal, a service manager's stop.
 
 use std::io;
 
@@ -11,6 +11,7 @@ pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
+    quit: Signal,
 }
 
 impl Signals {
@@ -19,6 +20,7 @@ impl Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
+            quit: signal(SignalKind::quit())?,
         })
     }
 
@@ -28,6 +30,7 @@ impl Signals {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
             _ = self.hangup.recv() => {}
+            _ = self.quit.recv() => {}
         }
     }
 }

@@ -82,6 +82,14 @@ fn a_secret_is_edited_in_memory_and_gets_no_newline() {
 }
 
 #[test]
+fn the_file_of_an_edit_is_removed_after_sigquit() {
+    let fake = fake_with(&[("a", b"one")]);
+    let run = edit(&fake, "kill -QUIT $PPID; echo");
+    let file = Path::new(run.stdout.lines().next().unwrap());
+    assert!(file.ends_with("a") && !file.exists(), "{run:?}");
+}
+
+#[test]
 fn an_edited_secret_is_not_kept_if_somebody_else_was_faster() {
     let fake = fake_with(&[("a", b"one")]);
     let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
