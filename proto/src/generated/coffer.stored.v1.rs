@@ -1797,6 +1797,9 @@ pub struct Service {
     pub previous: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
     #[prost(message, optional, tag = "7")]
     pub update: ::core::option::Option<super::super::spec::v1::UpdateStatus>,
+    /// The identity or built-in group that replaced `previous`. Absent for root.
+    #[prost(string, optional, tag = "8")]
+    pub changed_by: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// What tasks were, by the entry that brought it: of the specification only what is said of tasks.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,12 +1,18 @@
 //! What a change adds to the memory that the state takes and to the tasks that run, and which changes are refused for it.
 //! Judged before a command is proposed: the state machine applies whatever is in the log.
 
+use std::sync::Arc;
+
+use crate::access::{Names, Need, Rights, Verb};
 use crate::command::{Action, Actor, NewObject, NewVersion};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{SHARE_FOR_ROOT, TASKS_MAX};
+use crate::name::{Folded, Named};
 use crate::service::ServiceSpec;
 use crate::state::State;
+use crate::table::Table;
+use crate::time::Timestamp;
 use crate::versioned::{object_bytes, version_bytes};
 
 /// What a change adds.
@@ -17,6 +23,12 @@ pub struct Growth {
 }
 
 impl Growth {
+    /// Returns a percentage of the memory budget and of the most tasks.
+    pub fn share(memory_budget: u64, percent: u8) -> Self {
+        let part = |whole: u64| (whole / 100).saturating_mul(percent.into());
+        Self { memory_bytes: part(memory_budget), tasks: part(TASKS_MAX) }
+    }
+
     /// Both together.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
@@ -47,6 +59,14 @@ pub enum NoRoom {
         "all services together would have {asked} tasks, at most {most} are run: scale services down, or remove some"
     )]
     Tasks { asked: u64, most: u64 },
+    #[error(
+        "the secrets, configs and services of your prefix would take {used} bytes of memory, and its share is {share}: remove some, or ask an operator to raise --prefix-share"
+    )]
+    MemoryShare { used: u64, share: u64 },
+    #[error(
+        "the services of your prefix would have {asked} tasks, and its share is {share}: scale services down, or ask an operator to raise --prefix-share"
+    )]
+    TaskShare { asked: u64, share: u64 },
 }
 
 impl State {
@@ -163,6 +183,69 @@ impl State {
         }
         Ok(())
     }
+}
+
+impl State {
+    /// Returns the prefixes that a change is charged to: those of the bindings that allow it. A
+    /// caller with the right over all names has none.
+    pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
+        if rights.bindings().all(|binding| binding.names.is_all()) {
+            return Vec::new();
+        }
+        let prefix = |need: Need| {
+            let is_limited = need.verb == Verb::Write && !rights.may(need.verb, need.kind, "*");
+            rights.binding_for(&need).filter(|_| is_limited).map(|binding| binding.names.clone())
+        };
+        Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
+    }
+
+    /// Refuses a change that takes a prefix past its share. `under_way` includes this change.
+    ///
+    /// The share belongs to the widest prefix that any binding has. Otherwise a team's lead could
+    /// multiply it by granting narrower ones.
+    pub fn refuse_past_share(
+        &self,
+        prefix: &Names,
+        own: Growth,
+        under_way: &[(Names, Growth)],
+        share: Growth,
+    ) -> Result<(), NoRoom> {
+        let sum = |names: &Names| {
+            let within = under_way.iter().filter(|(other, _)| names.covers(other.as_str()));
+            within.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
+        };
+        let most = self.whole_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
+        if own.tasks == 0 && most <= share.memory_bytes {
+            return Ok(());
+        }
+        let all = self.policy().bindings().map(|binding| &binding.names);
+        let wider = all.filter(|names| !names.is_all() && names.covers(prefix.as_str()));
+        let team = wider.min_by_key(|names| names.prefix().len()).unwrap_or(prefix);
+        let Growth { memory_bytes: used, tasks: asked } = self.usage_of(team).with(sum(team));
+        if own.memory_bytes > 0 && used > share.memory_bytes {
+            return Err(NoRoom::MemoryShare { used, share: share.memory_bytes });
+        }
+        if own.tasks > 0 && asked > share.tasks {
+            return Err(NoRoom::TaskShare { asked, share: share.tasks });
+        }
+        Ok(())
+    }
+
+    fn usage_of(&self, names: &Names) -> Growth {
+        let nodes = self.nodes().count();
+        let values = named(self.secrets(), names).chain(named(self.configs(), names));
+        let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
+        let services = named(self.services(), names).map(|service| Growth {
+            memory_bytes: service.memory_bytes(),
+            tasks: tasks_of(&service.spec, nodes),
+        });
+        values.chain(services).fold(Growth::default(), Growth::with)
+    }
+}
+
+fn named<'a, T: Named>(table: &'a Table<T>, names: &'a Names) -> impl Iterator<Item = &'a Arc<T>> {
+    let from = table.named_from(&Folded::of(names.prefix()), None);
+    from.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
 }
 
 /// How many tasks a service may come to: a global one has one on each node.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::access::SubjectName;
 use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, SUBDIRECTORIES, VARIABLES};
 use crate::id::ServiceId;
 use crate::labels::Labels;
@@ -433,6 +434,8 @@ pub struct Service {
     pub previous: Option<Arc<ServiceSpec>>,
     /// The last replacement of its tasks.
     pub update: Option<Update>,
+    /// Who replaced `previous`, unless that was root. An automatic rollback needs their rights.
+    pub changed_by: Option<SubjectName>,
 }
 
 impl Service {
@@ -446,7 +449,16 @@ impl Service {
     /// A service as it is made.
     pub fn first(id: ServiceId, meta: Meta, spec: ServiceSpec) -> Self {
         let former = BTreeMap::new();
-        Self { id, meta, spec, spec_index: 0, former, previous: None, update: None }
+        Self {
+            id,
+            meta,
+            spec,
+            spec_index: 0,
+            former,
+            previous: None,
+            update: None,
+            changed_by: None,
+        }
     }
 
     /// What its tasks are, or were.

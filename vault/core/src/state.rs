@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::access::Policy;
+use crate::access::SubjectName;
 use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
 use crate::command::{
@@ -144,6 +145,8 @@ impl Default for State {
 struct Stamp {
     index: u64,
     at: Timestamp,
+    /// The identity or built-in group that gave the command, unless that was root.
+    author: Option<SubjectName>,
     events: Vec<Event>,
 }
 
@@ -190,7 +193,8 @@ impl State {
         if let Some(answer) = answered {
             return Applied { outcome: answer.clone(), events: Vec::new(), attribution };
         }
-        let mut stamp = Stamp { index, at: self.clock, events: Vec::new() };
+        let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new() };
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));

@@ -76,6 +76,7 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::Propose(ProposeError::DiskHangs { .. }) => "disk_hangs",
         CallError::Propose(ProposeError::Behind { .. }) => "behind",
         CallError::NoRoom(NoRoom::Memory { .. }) => "memory_budget",
+        CallError::NoRoom(NoRoom::MemoryShare { .. } | NoRoom::TaskShare { .. }) => "prefix_share",
         CallError::NoRoom(NoRoom::Tasks { .. }) => "tasks_too_many",
         CallError::DiskFull { .. } => "disk_full",
         CallError::Level(_) => "feature_level",

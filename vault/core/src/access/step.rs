@@ -126,7 +126,13 @@ impl Policy {
             Step::Grant(binding) => {
                 let room = everybody.to("add a binding here: there are very many, and the rest of the room is for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
-                [Need::to_grant(binding)].into_iter().chain(is_full.then_some(room)).collect()
+                // A role is what lets the members of a provider's group log in.
+                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant to a provider's group: that admits all its members, and needs an admin over '*'"));
+                [Need::to_grant(binding)]
+                    .into_iter()
+                    .chain(is_full.then_some(room))
+                    .chain(admits)
+                    .collect()
             }
             Step::Revoke(binding) => {
                 vec![Need::new(Verb::Write, Kind::Access, binding.names.as_str())]

@@ -87,6 +87,16 @@ mod tests {
     }
 
     #[test]
+    fn only_root_sets_the_ulimits_that_reach_the_host() {
+        use crate::service::{ContainerOptions, Ulimit};
+        for name in ["rtprio", "nice", "memlock", "nofile"] {
+            let ulimits = vec![Ulimit { name: name.to_owned(), soft: 1, hard: 1 }];
+            let options = ContainerOptions { ulimits, ..ContainerOptions::default() };
+            assert_eq!(options.of_root().is_some(), name != "nofile", "{name}");
+        }
+    }
+
+    #[test]
     fn root_alone_gives_tasks_what_is_as_good_as_root() {
         let plain = spec("web");
         let disk = with(spec("web"), |task| task.user = Some(RunAs { uid: 1000, gid: 6 }));

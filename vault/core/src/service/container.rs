@@ -213,6 +213,9 @@ fn real(path: &str) -> String {
     }
 }
 
+/// The limits that keep a task from outranking the daemon, or from pinning the node's memory.
+const HOST_ULIMITS: [&str; 3] = ["rtprio", "nice", "memlock"];
+
 /// Whether a path is a directory, or leads into it.
 fn is_in(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -326,6 +329,8 @@ impl ContainerOptions {
             Some("have more capabilities")
         } else if self.oom_score_adj < 0 {
             Some("outlive others when memory runs out")
+        } else if self.ulimits.iter().any(|one| HOST_ULIMITS.contains(&one.name.as_str())) {
+            Some("set the ulimits rtprio, nice or memlock")
         } else {
             self.log.of_root()
         }

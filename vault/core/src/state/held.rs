@@ -76,6 +76,10 @@ impl State {
         let spec = self.task_spec(task).filter(|_| is_told);
         // Who does not know templates would show them as they are: it is not told what to run, and refuses.
         let spec = spec.filter(|spec| !self.is_too_new(task.node, spec)).cloned();
+        // A node takes the files away from a stopping task that has no specification.
+        let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
+        let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
+        let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
         let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
         let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant));

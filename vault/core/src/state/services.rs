@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Stamp, State, no_version, not_found};
+use crate::access::{SubjectName, Verb};
 use crate::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
 use crate::event::{EventAction, changes_of_service};
 use crate::feature::{IMAGES, PEOPLE};
@@ -14,6 +15,7 @@ use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
 use crate::task::Task;
+use crate::time::Timestamp;
 use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
 impl State {
@@ -50,9 +52,17 @@ impl State {
         let changed = self.changed(stamp, service, *spec, (Cause::Spec, String::new()))?;
         // Said twice, it takes nobody's way back.
         let is_said_again = self.level() >= IMAGES && changed.spec == *before;
-        let previous = if is_said_again { older } else { Some(before) };
+        let (previous, changed_by) = if is_said_again {
+            (older, changed.changed_by.clone())
+        } else {
+            (Some(before), stamp.author.clone())
+        };
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
-        self.put_service(stamp, EventAction::Update, Service { meta, previous, ..changed });
+        self.put_service(
+            stamp,
+            EventAction::Update,
+            Service { meta, previous, changed_by, ..changed },
+        );
         Ok(Outcome::Done)
     }
 
@@ -68,9 +78,14 @@ impl State {
         let back = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         let previous = Some(Arc::new(service.spec.clone()));
         let cause = (Cause::Rollback, "manually requested rollback".to_owned());
+        let changed_by = stamp.author.clone();
         let changed = self.changed(stamp, service, ServiceSpec::clone(&back), cause)?;
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
-        self.put_service(stamp, EventAction::Update, Service { meta, previous, ..changed });
+        self.put_service(
+            stamp,
+            EventAction::Update,
+            Service { meta, previous, changed_by, ..changed },
+        );
         Ok(Outcome::Done)
     }
 
@@ -245,6 +260,22 @@ impl State {
         self.put_service(stamp, EventAction::Update, turned);
     }
 
+    /// Returns who changed a service, if they may no longer use something that going back would grant it.
+    fn author_without_right(
+        &self,
+        service: &Service,
+        back: &TaskSpec,
+        now: Timestamp,
+    ) -> Option<SubjectName> {
+        let author = service.changed_by.clone()?;
+        let rights = self.policy.rights_of_subject(&author, now);
+        let has: BTreeSet<_> = service.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let mut regained = back.grants.iter().filter(|grant| !has.contains(&grant.object));
+        regained
+            .any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()))
+            .then_some(author)
+    }
+
     /// Back to the previous specification, once; paused, if that needs what is not there any more.
     fn gone_back(&self, stamp: &Stamp, service: Service, update: Update, task: TaskId) -> Service {
         let Some(back) = service.previous.clone() else {
@@ -254,6 +285,12 @@ impl State {
             let why =
                 "; it is not rolled back, since that would give back a secret that was taken away";
             return paused(stamp, service, update, task, why);
+        }
+        if let Some(author) = self.author_without_right(&service, &back.task, stamp.at) {
+            let why = format!(
+                "; it is not rolled back, since {author} changed it and may not use what it had before. Roll it back by hand"
+            );
+            return paused(stamp, service, update, task, &why);
         }
         let cause = (Cause::Rollback, failure_words(update.word(), "rolled back", task));
         match self.changed(stamp, service.clone(), ServiceSpec::clone(&back), cause) {

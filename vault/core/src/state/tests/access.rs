@@ -5,6 +5,7 @@ mod logins;
 mod programs;
 mod properties;
 mod requests;
+mod tenants;
 
 use pki::public::KeyDigest as SessionKey;
 use pki::ssh::Fingerprint;

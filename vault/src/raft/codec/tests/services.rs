@@ -241,6 +241,7 @@ fn the_largest_service_that_is_taken_comes_back() {
         spec_index: 99,
         former: former.collect(),
         previous: Some(Arc::new(most.clone())),
+        changed_by: vault_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, most)
     };
     let record = stored::snapshot_record::Record::Service(service::service_to(&service));
