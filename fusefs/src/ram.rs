@@ -48,11 +48,15 @@ struct Revisions {
     shown: u64,
     /// Those before, and until when each was: whoever followed the link a moment ago may still be on the way there.
     former: VecDeque<(u64, Instant)>,
+    /// The size of the largest revision so far.
+    bytes_max: usize,
 }
 
 /// How long a revision stays after it was shown, and how many do at most.
 const FORMER_STAYS: Duration = Duration::from_secs(1);
 const FORMER_MAX: usize = 16;
+/// The bytes that they may take together. The last one stays in any case.
+const FORMER_BYTES_MAX: usize = 4 << 20;
 
 impl RamFiles {
     /// Makes the files.
@@ -73,7 +77,7 @@ impl RamFiles {
         let former = (shown.saturating_sub(2 * u64::try_from(FORMER_MAX).unwrap_or(0))..shown)
             .map(|number| (number, Instant::now()))
             .collect();
-        let revisions = Mutex::new(Revisions { shown, former });
+        let revisions = Mutex::new(Revisions { shown, former, bytes_max: 0 });
         let resumed = Self { root, revisions };
         // Neither need be there.
         rustix::fs::unlinkat(&resumed.root, NEXT_SET, AtFlags::empty()).ok();
@@ -107,7 +111,10 @@ impl RamFiles {
         let before = std::mem::replace(&mut revisions.shown, next);
         revisions.former.push_back((before, Instant::now()));
         let is_over = |(_, until): &(u64, Instant)| until.elapsed() > FORMER_STAYS;
-        while revisions.former.len() > FORMER_MAX || revisions.former.front().is_some_and(is_over) {
+        let bytes = files.iter().map(|file| file.content.len()).sum();
+        revisions.bytes_max = revisions.bytes_max.max(bytes);
+        let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
+        while revisions.former.len() > most || revisions.former.front().is_some_and(is_over) {
             let gone = revisions.former.pop_front();
             // One that is not there takes no room.
             gone.and_then(|(number, _)| self.remove(number).ok());
@@ -314,6 +321,30 @@ mod tests {
         let again = RamFiles::resume(files.root.try_clone().unwrap()).unwrap();
         again.replace(&[]).unwrap();
         assert_eq!(again.revisions.lock().shown, 3);
+    }
+
+    #[test]
+    fn of_large_revisions_only_the_last_two_are_kept() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let content = vault_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
+        let content = std::sync::Arc::new(content.unwrap());
+        let file = |number: u8| File {
+            name: crate::FileName::parse(&number.to_string()).unwrap(),
+            uid: 0,
+            gid: 0,
+            mode: 0o444,
+            object: String::new(),
+            version: 1,
+            blend: 0,
+            modified_ns: 0,
+            content: std::sync::Arc::clone(&content),
+        };
+        let files: Vec<_> = (0..8).map(file).collect();
+        let kept = RamFiles::publish(&files).unwrap();
+        (0..3).for_each(|_| kept.replace(&files).unwrap());
+        assert_eq!(kept.revisions.lock().former.len(), 1);
     }
 
     #[test]

@@ -2,10 +2,11 @@
 //! how they do, and stops them.
 
 pub(crate) mod assignments;
+mod budget;
 mod container_settings;
 mod containers;
 mod delivery;
-mod filling;
+pub(crate) mod filling;
 mod handed_over_task;
 mod handle;
 mod health;
@@ -13,12 +14,14 @@ pub(crate) mod image_credentials;
 pub(crate) mod log_broker;
 pub(crate) mod log_output;
 mod logs;
+mod private_images;
 pub(crate) mod pulse;
 mod reports;
 mod run;
 mod run_error;
 pub(crate) mod session;
 mod takeover;
+mod task_content;
 mod task_files;
 mod task_start;
 mod task_versions;
@@ -41,6 +44,7 @@ use crate::runner::{Confiner, Engine, NetworkPool};
 use crate::supervisor::client::SupervisorClient;
 use volumes::Volumes;
 
+pub use budget::Budget;
 use containers::Containers;
 pub use delivery::{Delivery, DeliveryError, Means};
 use filling::Here;
@@ -58,6 +62,11 @@ pub(crate) use work::{Value, Values, Work};
 pub struct Setup {
     pub delivery: Arc<Delivery>,
     pub logs: Logs,
+    pub budget: Budget,
+    /// Cleared by `--no-tasks`.
+    pub starts_tasks: bool,
+    /// Records which images were pulled with a credential.
+    pub private_images: PathBuf,
     /// The daemon is an ordinary user's, root only in a user namespace.
     pub is_rootless: bool,
     /// Directories that tasks must find empty.
@@ -192,12 +201,12 @@ impl Agent {
             // The cluster knows nothing of them any more.
             let gone = self.held.extract_if(.., |id, _| !seat.has(*id));
             for (_, held) in gone.collect::<Vec<_>>() {
-                self.go_on(held, TaskState::Shutdown);
+                self.go_on(held, Order::Revoke);
             }
         }
         for (id, order) in &self.running {
             if !tasks.contains_key(id) {
-                order.send_replace(Order::Stop);
+                order.send_replace(Order::Revoke);
             }
         }
         self.setup.logs.keep(|id| tasks.contains_key(&id));
@@ -209,7 +218,10 @@ impl Agent {
         let volumes = self.setup.volumes.as_ref().filter(|_| self.is_known)?;
         let all = work.assignments.values().filter_map(|task| task.facts.as_ref());
         volumes.assign(all.map(|facts| facts.service_name.clone()).collect());
-        let live = work.assignments.values().filter(|task| !task.reached.has_ended());
+        let live = work
+            .assignments
+            .values()
+            .filter(|task| !task.reached.has_ended() && Order::of(task) != Order::Revoke);
         let services = live.filter_map(|task| task.facts.as_ref());
         volumes.keep(&services.map(|facts| facts.service_name.as_str()).collect())
     }
@@ -220,11 +232,10 @@ impl Agent {
         }
         if let Some(order) = self.running.get(&id) {
             if task.desired != TaskState::Running {
-                order.send_replace(Order::Stop);
+                order.send_replace(Order::of(task));
             }
         } else if let Some(held) = self.held.remove(&id) {
-            let desired = if task.reached.has_ended() { TaskState::Shutdown } else { task.desired };
-            self.go_on(held, desired);
+            self.go_on(held, Order::of(task));
         } else if let Some((state, error)) = end_of_stranger(task.reached, task.desired) {
             self.reports.ended(id, state, error, None);
         } else if !task.reached.has_ended() {
@@ -237,14 +248,20 @@ impl Agent {
             let unknown = "its service was changed, and what it was to run is not known any more";
             return self.reports.ended(id, TaskState::Rejected, unknown, None);
         };
+        if !self.setup.starts_tasks {
+            let why = "this node's cofferd was started with --no-tasks";
+            return self.reports.ended(id, TaskState::Rejected, why, None);
+        }
+        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(task.facts.as_ref()) {
+            volumes.expect(&facts.service_name, id);
+        }
         let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
         let job = run::Job { node_ports: seat.node_ports(), ..job };
         self.begin(job, Beginning::New(Arc::clone(work)), Order::Run);
     }
 
     /// Takes up a task that runs.
-    fn go_on(&mut self, (held, lent): (HandedOverTask, run::LentUser), desired: TaskState) {
-        let order = if desired == TaskState::Running { Order::Run } else { Order::Stop };
+    fn go_on(&mut self, (held, lent): (HandedOverTask, run::LentUser), order: Order) {
         let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
         // What it was told of its node stays as it was.
         let here = held.record.here.clone();
@@ -263,7 +280,8 @@ impl Agent {
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
         // Only a new task is confined by these ports.
         let (here, node_ports) = (self.here.clone(), Vec::new());
-        run::Job { task, spec, facts, setup, reports, lent, here, node_ports, containers }
+        let charge = setup.budget.open(facts.as_ref().map_or("", |facts| &facts.service_name));
+        run::Job { task, spec, facts, setup, reports, lent, charge, here, node_ports, containers }
     }
 
     fn begin(&mut self, job: run::Job, beginning: Beginning, first: Order) {
@@ -277,7 +295,7 @@ impl Agent {
     async fn end(mut self) {
         // Whoever was not taken up yet would go on without anybody.
         for (_, held) in std::mem::take(&mut self.held) {
-            self.go_on(held, TaskState::Shutdown);
+            self.go_on(held, Order::Stop);
         }
         for order in self.running.values() {
             order.send_replace(Order::End);

@@ -28,6 +28,7 @@ pub(crate) use container::VolumeUser;
 pub(crate) use container::{BridgeError, NODE_LABEL, TASK_LABEL, test_of, watch_silence};
 pub use container::{Container, ContainerSpec, Engine, NetworkPool};
 pub use error::{LaunchError, Step};
+pub(crate) use limits::IMAGE_PULL_MAX;
 pub use limits::SPEC_BYTES_MAX;
 pub use message::DecodeError;
 pub use spec::{LaunchSpec, SecretVariable, SpecError, TaskUser};

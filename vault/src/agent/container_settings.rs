@@ -25,7 +25,7 @@ pub(super) fn filled(
     }
     // What came of it may be what nobody may ask for.
     options.refuse_unfit()?;
-    filler.spec.refuse_links(&options)?;
+    filler.spec().refuse_links(&options)?;
     Ok(options)
 }
 

@@ -314,6 +314,15 @@ impl DeliveredDirectory {
         system.admit(id, inside.clone()).map_err(io::Error::other)
     }
 
+    /// Makes the files unreadable, also through descriptors that are open.
+    pub(super) fn revoke(&self) {
+        match &self.backend {
+            FileBackend::Memory(files) => files.empty(),
+            FileBackend::Shared(system, id) => system.withdraw(*id),
+            FileBackend::Alone(own) => own.system().withdraw(own.alone.id),
+        }
+    }
+
     /// Changes all files in one step: a task sees all of the new ones or all of the old ones.
     pub(super) fn replace(&self, files: Vec<File>) -> Result<(), ReplaceError> {
         match &self.backend {

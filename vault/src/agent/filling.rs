@@ -1,9 +1,13 @@
 //! What one task sees where its service wrote a template: in its secrets and configs, its environment, its host name.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::env::consts::{ARCH, OS};
 use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 use vault_core::assignment::Facts;
 use vault_core::id::TaskId;
 use vault_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
@@ -16,14 +20,14 @@ use super::work::Value;
 
 /// This node, as templates name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Here {
+pub(crate) struct Here {
     pub node_id: String,
     pub hostname: String,
 }
 
 /// Why something was not filled in.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FillError {
+pub(crate) enum FillError {
     #[error(transparent)]
     Template(#[from] TemplateError),
     #[error("the managers say too little of the task to fill in templates: upgrade them")]
@@ -35,7 +39,7 @@ pub(super) enum FillError {
 }
 
 /// A file that the task was granted, in the version that it is to have.
-pub(super) struct Part<'a> {
+pub(crate) struct Part<'a> {
     /// Where it stands among all that the task was granted.
     pub position: usize,
     pub grant: &'a Grant,
@@ -44,36 +48,86 @@ pub(super) struct Part<'a> {
 }
 
 /// What the task sees of it.
-pub(super) struct Filled {
+pub(crate) struct Filled {
     pub value: Value,
     /// Another number for other versions of what the template names.
     pub blend: u64,
 }
 
-/// Whom it is filled in for.
-pub(super) struct Filler<'a> {
+/// The task and the node that templates are filled in for.
+#[derive(Clone)]
+pub(crate) struct Recipient {
     pub task: TaskId,
-    pub spec: &'a TaskSpec,
-    pub facts: Option<&'a Facts>,
-    pub here: &'a Here,
-    /// What that has cost so far.
-    pub work: Effort,
+    pub spec: Arc<TaskSpec>,
+    pub facts: Option<Arc<Facts>>,
+    pub here: Here,
+    /// The operating system and architecture, if they are not this machine's.
+    pub platform: Option<(String, String)>,
+}
+
+/// Fills in templates for a recipient, within one allowance of work.
+pub(crate) struct Filler<'a> {
+    of: &'a Recipient,
+    work: Effort,
+    /// The task's variables by name, once a template asks for one.
+    env: OnceCell<BTreeMap<&'a str, &'a str>>,
+}
+
+impl Recipient {
+    pub(crate) fn filler(&self, work: Effort) -> Filler<'_> {
+        Filler { of: self, work, env: OnceCell::new() }
+    }
+
+    /// Runs `fill`, and repeats it on another thread if its templates turn out to be expensive.
+    ///
+    /// Expensive templates run one at a time. So together they take one core and the memory of
+    /// one, and they delay nothing but each other.
+    pub(crate) async fn fill<T: Send + 'static>(
+        self,
+        fill: impl Fn(&Filler<'_>) -> T + Send + 'static,
+    ) -> T {
+        static EXPENSIVE: Semaphore = Semaphore::const_new(1);
+        {
+            let quick = self.filler(Effort::quick());
+            let filled = fill(&quick);
+            if !quick.work.is_exhausted() {
+                return filled;
+            }
+        }
+        let turn = EXPENSIVE.acquire().await;
+        let filled = spawn_blocking(move || {
+            let _turn = turn;
+            fill(&self.filler(Effort::default()))
+        });
+        match filled.await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(filled) => filled,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
 }
 
 impl Filler<'_> {
+    pub(crate) fn spec(&self) -> &TaskSpec {
+        &self.of.spec
+    }
+
     fn subject(&self) -> Result<Subject<'_>, FillError> {
+        let Recipient { task, facts, here, platform, .. } = self.of;
+        let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
         Ok(Subject {
-            task: self.task,
-            facts: self.facts.ok_or(FillError::Unknown)?,
-            node_id: &self.here.node_id,
-            hostname: &self.here.hostname,
-            os: std::env::consts::OS,
-            architecture: std::env::consts::ARCH,
+            task: *task,
+            facts: facts.as_deref().ok_or(FillError::Unknown)?,
+            node_id: &here.node_id,
+            hostname: &here.hostname,
+            os,
+            architecture,
         })
     }
 
     /// A text that is no secret.
-    pub(super) fn text(&self, text: &str) -> Result<String, FillError> {
+    pub(crate) fn text(&self, text: &str) -> Result<String, FillError> {
         // Most are no templates, and an older manager says nothing of the task.
         if !text.contains("{{") {
             return Ok(text.to_owned());
@@ -82,16 +136,16 @@ impl Filler<'_> {
     }
 
     /// The environment: templates are behind the equals signs.
-    pub(super) fn env(&self) -> Result<Vec<String>, FillError> {
+    pub(crate) fn env(&self) -> Result<Vec<String>, FillError> {
         let entry = |entry: &String| {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
             Ok(format!("{name}={}", self.text(value)?))
         };
-        self.spec.env.iter().map(entry).collect()
+        self.of.spec.env.iter().map(entry).collect()
     }
 
     /// A value as the task sees it, which has `all` of these. It is as new as the newest that it was made of.
-    pub(super) fn value(
+    pub(crate) fn value(
         &self,
         class: Class,
         value: &Value,
@@ -102,8 +156,7 @@ impl Filler<'_> {
         }
         let (mut created_at, mut blend) = (value.created_at, Context::new(&SHA256));
         // The last of the same name counts.
-        let env: BTreeMap<_, _> =
-            self.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
+        let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut answer = |asked: Asked, name: &str| match asked {
             Asked::Value(class) => {
                 let is_it = |part: &&Part<'_>| {
@@ -115,9 +168,9 @@ impl Filler<'_> {
                 blend.update(&part.version.to_le_bytes());
                 Some(part.value.content.expose().to_vec())
             }
-            Asked::Variable => env.get(name).map(|value| (*value).into()),
+            Asked::Variable => self.env.get_or_init(env).get(name).map(|value| (*value).into()),
         };
-        let template = Template::parse(value.content.expose())?;
+        let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Buffers that this goes through are wiped when they are freed.
         let filled = template.fill(&self.subject()?, Some(&mut answer), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
@@ -175,8 +228,9 @@ mod tests {
         let facts = Facts { service, service_name: "web".to_owned(), labels, slot: 2 };
         let here = Here { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
-        let filler =
-            Filler { task, spec: &spec, facts: Some(&facts), here: &here, work: Effort::default() };
+        let (spec, facts) = (Arc::new(spec), Some(Arc::new(facts)));
+        let recipient = Recipient { task, spec, facts, here, platform: None };
+        let filler = recipient.filler(Effort::default());
         let (password, plain) = (grant(Class::Secret, "password"), grant(Class::Config, "plain"));
         let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
         let all = |version| {
@@ -199,7 +253,8 @@ mod tests {
         let long = filler.value(Class::Secret, &value(long, 5, true), &all(1));
         assert!(matches!(long, Err(FillError::Long { end: SECRET_BYTES_END, .. })));
         assert_eq!(filler.env().unwrap()[2], "HOST=one-1");
-        let unknown = Filler { facts: None, ..filler };
+        let unknown = Recipient { facts: None, ..recipient.clone() };
+        let unknown = unknown.filler(Effort::default());
         assert!(matches!(unknown.env(), Err(FillError::Unknown)));
         assert_eq!(unknown.text("as it is").unwrap(), "as it is");
     }

@@ -21,7 +21,7 @@ use vault_core::versioned::Class;
 use vault_memory::{Guarded, unseen};
 
 use super::delivery::{DeliveredDirectory, FileBackend};
-use super::filling::{Filler, Here};
+use super::filling::{Here, Recipient};
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::{FileVersions, TaskVersions};
 use super::work::Value;
@@ -294,9 +294,11 @@ impl SavedTask {
     /// What the task sees, and who may open it.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
         let Record { spec, uid, versions, facts, here, .. } = &self.record;
+        let (facts, here) = (facts.clone(), here.clone());
+        let recipient =
+            Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
         let files = |version: fn(&FileVersions) -> Option<u32>| {
-            let (facts, work) = (facts.as_deref(), Effort::default());
-            let filler = Filler { task: self.id, spec, facts, here, work };
+            let filler = recipient.filler(Effort::default());
             task_files::files(&filler, task_files::owner(spec, *uid), versions, version)
         };
         let now = files(|file| file.shown)

@@ -5,6 +5,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::{HandedOverTask, Seat, Setup};
+use crate::os::side_runtime::SideRuntime;
 
 /// A running agent.
 pub(crate) struct AgentHandle {
@@ -15,11 +16,16 @@ pub(crate) struct AgentHandle {
 
 impl AgentHandle {
     /// Starts the agent, which takes over the `held` tasks of the previous daemon.
-    pub(crate) fn start(seat: Seat, setup: Setup, held: Vec<HandedOverTask>) -> Self {
+    pub(crate) fn start(
+        runtime: &SideRuntime,
+        seat: Seat,
+        setup: Setup,
+        held: Vec<HandedOverTask>,
+    ) -> Self {
         let node_id = seat.node_id();
         let (seat, seats) = watch::channel(Some(seat));
         let (stop, stopped) = watch::channel(false);
-        let task = tokio::spawn(super::serve((node_id, seats), setup, held, stopped));
+        let task = runtime.spawn(super::serve((node_id, seats), setup, held, stopped));
         Self { seat, stop, task }
     }
 

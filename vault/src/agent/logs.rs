@@ -1,6 +1,6 @@
 //! What tasks wrote lately: a bounded ring for each, and the way to follow them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use vault_core::id::TaskId;
 use crate::os::clock;
 use crate::runner::output::{Line, OutputRing, RingLimits, Stream};
 
-/// Kept for each task: some thousand lines. A thousand tasks then hold 256 MB at most.
-const LIMITS: RingLimits = RingLimits { bytes_max: 256 << 10, line_bytes_max: LINE_KIB_MAX << 10 };
+/// Kept for each task: some thousand lines.
+pub(super) const RING_BYTES: usize = 256 << 10;
+const LIMITS: RingLimits = RingLimits { bytes_max: RING_BYTES, line_bytes_max: LINE_KIB_MAX << 10 };
 /// Longer lines are cut.
 pub(crate) const LINE_KIB_MAX: usize = 16;
 
@@ -51,13 +52,19 @@ pub(crate) struct Range {
 #[derive(Clone)]
 pub struct Logs {
     rings: Arc<Mutex<BTreeMap<TaskId, OutputRing>>>,
+    /// The tasks that have ended, by the bytes of their output.
+    ended: Arc<Mutex<BTreeSet<(usize, TaskId)>>>,
     /// Counts changes, for those that follow.
     changes: Arc<watch::Sender<u64>>,
 }
 
 impl Default for Logs {
     fn default() -> Self {
-        Self { rings: Arc::default(), changes: Arc::new(watch::Sender::new(0)) }
+        Self {
+            rings: Arc::default(),
+            ended: Arc::default(),
+            changes: Arc::new(watch::Sender::new(0)),
+        }
     }
 }
 
@@ -81,9 +88,23 @@ impl Logs {
         self.changes.send_modify(|count| *count += 1);
     }
 
+    /// Notes that a task has ended. While the output of such tasks exceeds `bytes_max`, the longest is dropped.
+    pub(super) fn end(&self, task: TaskId, bytes_max: usize) {
+        let (mut rings, mut ended) = (self.rings.lock(), self.ended.lock());
+        ended.extend(rings.get(&task).map(|ring| (ring.bytes(), task)));
+        let mut total: usize = ended.iter().map(|(bytes, _)| bytes).sum();
+        while total > bytes_max
+            && let Some((bytes, longest)) = ended.pop_last()
+        {
+            rings.remove(&longest);
+            total -= bytes;
+        }
+    }
+
     /// Forgets the output of tasks that are forgotten.
     pub(super) fn keep(&self, is_kept: impl Fn(TaskId) -> bool) {
         self.rings.lock().retain(|task, _| is_kept(*task));
+        self.ended.lock().retain(|(_, task)| is_kept(*task));
     }
 
     /// Told whenever a task wrote something.
@@ -221,6 +242,16 @@ mod tests {
         ] {
             assert_eq!(said(&logs, tail, since).await, expected, "{tail:?} {since}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_longest_output_of_ended_tasks_goes_first() {
+        let logs = Logs::default();
+        for (n, text) in [(1, "short"), (2, &"long".repeat(1_000)), (3, "later")] {
+            write(&logs, n, n.into(), text);
+            logs.end(task(n), 1_000);
+        }
+        assert_eq!(said(&logs, None, 0).await, ["short", "later"]);
     }
 
     // Case 50.

@@ -7,25 +7,24 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
-use vault_core::assignment::Facts;
+use tokio::time::{Instant, sleep_until};
+use vault_core::assignment::{Assignment, Facts};
 use vault_core::id::TaskId;
-use vault_core::service::{Delivery, Follow, Health, Signal, Stop, TaskSpec};
+use vault_core::service::{Health, Stop, TaskSpec};
 use vault_core::task::{ContainerStatus, TaskState};
-use vault_core::template::Effort;
-use vault_core::volume::VOLUME_LABEL;
 
 use super::Setup;
+use super::budget::Charge;
 use super::containers::Containers;
-use super::filling::{Filler, Here};
+use super::filling::Here;
 use super::handed_over_task::{self, HandedOverTask, Record, SavedBackend};
 use super::health::{self, Condition};
 use super::logs::Logs;
 use super::reports::Reports;
 use super::run_error::RunError;
-use super::task_files::{self, DeliveredFiles, Files};
+use super::task_files::{DeliveredFiles, Files};
 use super::task_versions::TaskVersions;
-use super::volumes::Source;
-use super::work::{Values, Work};
+use super::work::Work;
 use crate::runner::output::Stream;
 use crate::runner::{RunningTask, StopHandle, TaskExit, Ties};
 use crate::supervisor::client::SupervisorClient;
@@ -35,17 +34,32 @@ const USERS_FIRST: u32 = vault_core::limits::TASK_USERS_FIRST;
 const OUTPUT_CHUNK: usize = 16 << 10;
 /// An ending daemon, or one that leaves, waits for no task longer: a service may give its tasks days.
 const END_GRACE_MAX_NS: u64 = 30_000_000_000;
+/// How long a task keeps its files after a removal, so that it can shut down in order.
+const REVOKE_AFTER: Duration = Duration::from_secs(20);
 
 /// What a task is to do. Later ones hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
     Run,
     Stop,
+    /// To stop, and to lose its files soon: its service or one of its secrets was removed.
+    Revoke,
     /// To stop because all tasks of this node do.
     End,
 }
 
 impl Order {
+    /// Returns the order for a task that runs here.
+    pub(super) fn of(task: &Assignment) -> Self {
+        if task.desired == TaskState::Running && !task.reached.has_ended() {
+            Self::Run
+        } else if task.spec.is_some() {
+            Self::Stop
+        } else {
+            Self::Revoke
+        }
+    }
+
     /// How long the task may take.
     fn grace_ns(self, stop: Stop) -> u64 {
         if self == Self::End { stop.grace_ns.min(END_GRACE_MAX_NS) } else { stop.grace_ns }
@@ -92,6 +106,7 @@ pub(super) struct Job {
     pub setup: Arc<Setup>,
     pub reports: Reports,
     pub lent: LentUser,
+    pub charge: Charge,
     pub here: Here,
     /// Those that the managers have when it starts.
     pub node_ports: Vec<u16>,
@@ -109,6 +124,8 @@ pub(super) enum Beginning {
 /// A task that runs.
 pub(super) struct Begun {
     pub delivered: DeliveredFiles,
+    /// What those show, if it was just started.
+    pub files: Option<Files>,
     pub running: RunningTask,
     /// What the supervisor has of it, if there is one.
     pub ties: Option<Ties>,
@@ -131,7 +148,7 @@ impl Job {
         let _ours =
             self.containers.as_ref().map(|containers| containers.have(id, self.spec.networks()));
         let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
-        let Some(mut begun) = begun else { return };
+        let Some(mut begun) = begun else { return self.leave_volumes() };
         self.reports.name_container(begun.container.take());
         self.note_unaudited(&begun.delivered, &versions);
         if let Some(health) = begun.own_health.take() {
@@ -160,7 +177,7 @@ impl Job {
         self.report(&versions);
         let outputs = gather(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
-        let mut told = Order::Run;
+        let (mut told, mut revoke_at) = (Order::Run, None);
         if versions.unhealthy.is_some() {
             // The daemon before this one may not have come to it.
             self.stop(&stop, self.spec.stop.grace_ns).await;
@@ -170,11 +187,21 @@ impl Job {
                 |versions: &TaskVersions| self.keep(versions, &delivered, init_pid, ties.as_ref());
             tokio::select! {
                 exit = running.wait() => break exit,
-                work = next_news(&mut works, id, &versions), if told < Order::End => {
-                    let told = self.deliver_again(&work, &delivered, &mut versions, keep);
-                    if let Some(signal) = told {
+                work = next_news(&mut works, id, &versions), if told < Order::Revoke => {
+                    let signal = tokio::select! {
+                        biased;
+                        signal = self.deliver_again(work, &delivered, &mut versions, keep) => signal,
+                        // Its templates may wait for their turn.
+                        _ = next_order(&mut orders, told) => None,
+                    };
+                    if let Some(signal) = signal {
                         stop.signal(signal.number().into()).await.ok();
                     }
+                }
+                () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
+                    revoke_at = None;
+                    self.revoke(&delivered, &mut versions);
+                    keep(&versions);
                 }
                 now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
                     let why = if let Condition::Unhealthy(why) = now { Some(why) } else { None };
@@ -189,22 +216,38 @@ impl Job {
                     }
                 }
                 order = next_order(&mut orders, told), if told < Order::End => {
-                    told = order;
-                    self.stop(&stop, told.grace_ns(self.spec.stop)).await;
+                    if order == Order::Revoke {
+                        revoke_at = Some(Instant::now() + REVOKE_AFTER);
+                    }
+                    // Many programs take a second signal as an order to abort.
+                    if (std::mem::replace(&mut told, order), order) != (Order::Stop, Order::Revoke) {
+                        self.stop(&stop, order.grace_ns(self.spec.stop)).await;
+                    }
                 }
             }
         };
         outputs.await;
         drop(delivered);
-        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
-            volumes.ended(&facts.service_name, id);
-        }
-        let (state, error, code) = match (ending(&exit, told > Order::Run), versions.unhealthy) {
-            ((_, _, code), Some(why)) if told == Order::Run => (TaskState::Failed, why, code),
+        self.setup.logs.end(id, self.setup.budget.for_ended());
+        self.leave_volumes();
+        self.report_end(&exit, told > Order::Run, versions.unhealthy, ties.is_some()).await;
+    }
+
+    /// Reports how the task ended. `is_kept` says that the supervisor has a record of it.
+    async fn report_end(
+        &self,
+        exit: &TaskExit,
+        is_stopped: bool,
+        unhealthy: Option<String>,
+        is_kept: bool,
+    ) {
+        let id = self.task;
+        let (state, error, code) = match (ending(exit, is_stopped), unhealthy) {
+            ((_, _, code), Some(why)) if !is_stopped => (TaskState::Failed, why, code),
             (end, _) => end,
         };
         self.reports.ended(id, state, &error, code);
-        if ties.is_some() {
+        if is_kept {
             // Until its end is known, the next daemon has to know that it ran.
             let (supervisor, reports) = (self.setup.supervisor.clone(), self.reports.clone());
             if reports.flush().await {
@@ -224,23 +267,27 @@ impl Job {
     ) -> Option<Begun> {
         let id = self.task;
         let begun = match beginning {
-            Beginning::New(work) => tokio::select! {
-                begun = self.start(work, versions, works) => begun,
-                () = self.given_up(orders) => {
+            Beginning::New(work) => {
+                let Some(begun) = self.start_unless_stopped(work, versions, works, orders).await
+                else {
                     self.reports.ended(id, TaskState::Shutdown, "", None);
                     return None;
-                }
-            },
+                };
+                begun
+            }
             // What cannot be taken up ends with its last descriptor.
             Beginning::Held(held) => self
                 .go_on(*held, versions)
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
         };
         let failed = match begun {
-            Ok(begun) => {
-                let work = Arc::clone(&works.borrow());
-                if *orders.borrow() == Order::Run {
-                    self.tell_volumes(&work.values, versions);
+            Ok(mut begun) => {
+                let files = match begun.files.take() {
+                    Some(files) => Some(files),
+                    None => self.resume_files(versions).await,
+                };
+                if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
+                    self.tell_volumes(files);
                 }
                 return Some(begun);
             }
@@ -256,13 +303,28 @@ impl Job {
         None
     }
 
-    /// Returns if nobody wants a container any more whose image may take long to come. A command starts at once.
-    async fn given_up(&self, orders: &mut watch::Receiver<Order>) {
+    /// Starts the task, unless it is stopped while its templates wait or its image is fetched.
+    async fn start_unless_stopped(
+        &self,
+        work: Arc<Work>,
+        versions: &mut TaskVersions,
+        works: &watch::Receiver<Arc<Work>>,
+        orders: &mut watch::Receiver<Order>,
+    ) -> Option<Result<Begun, RunError>> {
+        let prepared = tokio::select! {
+            biased;
+            prepared = self.prepare(work, versions) => prepared,
+            _ = next_order(orders, Order::Run) => return None,
+        };
+        let starting = async { self.start(prepared?, versions, works).await };
         if self.spec.image.is_none() {
-            return std::future::pending().await;
+            return Some(starting.await);
         }
         self.reports.prepares(self.task);
-        next_order(orders, Order::Run).await;
+        tokio::select! {
+            begun = starting => Some(begun),
+            _ = next_order(orders, Order::Run) => None,
+        }
     }
 
     /// Tells the command to end.
@@ -274,7 +336,7 @@ impl Job {
     }
 
     /// Says that the task runs, and what it holds.
-    fn report(&self, versions: &TaskVersions) {
+    pub(super) fn report(&self, versions: &TaskVersions) {
         let state = if versions.is_healthy { TaskState::Running } else { TaskState::Starting };
         self.reports.runs(self.task, state, versions.held(), versions.seen);
     }
@@ -287,7 +349,14 @@ impl Job {
         let running = RunningTask::go_on(&ties, record.init_pid).map_err(RunError::Admit)?;
         self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
         tracing::info!(task = %self.task, "the task continues under this daemon");
-        Ok(Begun { delivered, running, ties: Some(ties), own_health: None, container: None })
+        Ok(Begun {
+            delivered,
+            files: None,
+            running,
+            ties: Some(ties),
+            own_health: None,
+            container: None,
+        })
     }
 
     /// Leaves the task with the supervisor as it is now.
@@ -325,108 +394,6 @@ impl Job {
             // An older record would bring older secrets back.
             handed_over_task::forget(&self.setup.supervisor, self.task);
         }
-    }
-
-    /// All files of the task, in the versions that it is to have.
-    pub(super) fn files(
-        &self,
-        values: &Values,
-        versions: &mut TaskVersions,
-    ) -> Result<Files, RunError> {
-        versions.open(values)?;
-        task_files::files(&self.filler(), self.owner(), versions, |file| file.wanted)
-    }
-
-    pub(super) fn filler(&self) -> Filler<'_> {
-        let (task, facts) = (self.task, self.facts.as_deref());
-        Filler { task, spec: &self.spec, facts, here: &self.here, work: Effort::default() }
-    }
-
-    /// Volumes that are called like the task's service have what the task reads.
-    fn tell_volumes(&self, values: &Values, versions: &mut TaskVersions) {
-        let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
-        if self.spec.delivery == Delivery::Strict {
-            return volumes.refuse(&facts.service_name);
-        }
-        // They were made a moment ago: what they are made of is at hand.
-        let Ok(Files { mut secrets, configs }) = self.files(values, versions) else { return };
-        // There is one directory for both: a secret comes before a config of the same name.
-        let taken: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
-        let configs = configs.into_iter().flatten();
-        secrets.extend(configs.filter(|file| !taken.contains(&file.name)));
-        let own = self.owner();
-        for file in &mut secrets {
-            // The task's user is nobody in a container.
-            file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
-            file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
-        }
-        let source = Source { task: self.task, service: facts.service, files: secrets };
-        volumes.tell(&facts.service_name, source);
-    }
-
-    /// Records that a task was given versions as files in memory, whose opens cannot be seen.
-    fn note_unaudited(&self, delivered: &DeliveredFiles, versions: &TaskVersions) {
-        if SavedBackend::of(&delivered.secrets) == SavedBackend::Memory {
-            self.note_gap(versions, "it was delivered as a file in memory");
-        }
-    }
-
-    /// Records that opens of the task's versions may be missing from the audit.
-    fn note_gap(&self, versions: &TaskVersions, reason: &str) {
-        // The task of a volume reads nothing itself.
-        let reads = |facts: &&Arc<Facts>| !facts.labels.as_map().contains_key(VOLUME_LABEL);
-        if let Some(facts) = self.facts.as_ref().filter(reads) {
-            self.setup.delivery.opens().gaps((self.task, facts.service), &versions.held(), reason);
-        }
-    }
-
-    /// Something that was granted to this task was rotated: its files change, all in one step. Gives the signal
-    /// that it is told by.
-    fn deliver_again(
-        &self,
-        work: &Work,
-        delivered: &DeliveredFiles,
-        versions: &mut TaskVersions,
-        keep: impl Fn(&TaskVersions),
-    ) -> Option<Signal> {
-        let (id, assignment) = (self.task, work.assignments.get(&self.task)?);
-        let changes_files = versions.set_wanted(assignment);
-        let signal = match self.spec.follow {
-            Follow::Live(signal) if changes_files => signal,
-            // It may have been another one in between, which this node never had.
-            Follow::Live(_) | Follow::Restart | Follow::Pinned => {
-                self.report(versions);
-                return None;
-            }
-        };
-        let changed = self
-            .files(&work.values, versions)
-            .map_err(|error| crate::os::error_chain::chain(&error));
-        let changed = changed.and_then(|files| {
-            let mut next = versions.clone();
-            next.mark_shown();
-            // First, or the next daemon could show again what was there before.
-            keep(&next);
-            let replaced = delivered.replace(files);
-            replaced.map(|()| next).map_err(|error| crate::os::error_chain::chain(&error))
-        });
-        let told = match changed {
-            Ok(next) => {
-                *versions = next;
-                self.note_unaudited(delivered, versions);
-                self.tell_volumes(&work.values, versions);
-                tracing::info!(task = %id, "the task's secrets changed");
-                signal
-            }
-            Err(error) => {
-                tracing::error!(task = %id, error, "the task keeps its current secrets");
-                versions.drop_unused();
-                keep(versions);
-                None
-            }
-        };
-        self.report(versions);
-        told
     }
 }
 

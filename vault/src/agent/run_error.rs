@@ -4,9 +4,11 @@ use fusefs::FileNameError;
 use vault_core::service::{ContainerError, SpecError};
 use vault_core::versioned::Class;
 
+use super::budget::OverBudget;
 use super::delivery::{DeliveryError, ReplaceError};
 use super::filling::FillError;
 use super::image_credentials::NoCredentials;
+use super::private_images::ImageError;
 use crate::manager::ValueError;
 use crate::runner::{BridgeError, LaunchError, LimitError};
 
@@ -17,6 +19,10 @@ pub(super) enum RunError {
         "this node's daemon is rootless and has one user for its tasks: leave the service's user out"
     )]
     OneUser,
+    #[error(transparent)]
+    Budget(#[from] OverBudget),
+    #[error(transparent)]
+    Image(#[from] ImageError),
     #[error(transparent)]
     Limit(#[from] LimitError),
     #[error("this node runs no images: start its daemon with --runner docker")]

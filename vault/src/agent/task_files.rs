@@ -15,9 +15,16 @@ const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 
 /// All files of a task; the second directory is there only if something is in it.
+#[derive(Clone)]
 pub(super) struct Files {
     pub secrets: Vec<File>,
     pub configs: Option<Vec<File>>,
+}
+
+impl Files {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &File> {
+        self.secrets.iter().chain(self.configs.iter().flatten())
+    }
 }
 
 /// The same once the task has them.
@@ -36,6 +43,12 @@ impl DeliveredFiles {
     pub(super) fn admit(&self, inside: &Inside) -> std::io::Result<()> {
         self.secrets.admit(inside)?;
         self.configs.iter().try_for_each(|configs| configs.admit(inside))
+    }
+
+    /// Takes all files away from a task that still runs.
+    pub(super) fn revoke(&self) {
+        self.secrets.revoke();
+        self.configs.iter().for_each(DeliveredDirectory::revoke);
     }
 
     /// Secrets change in one step, and then configs.

@@ -15,10 +15,12 @@ use vault_core::task::ContainerStatus;
 
 use super::containers::WAY;
 use super::delivery::Reader;
+use super::filling::Filler;
 use super::image_credentials;
+use super::private_images::{self, Credential};
 use super::run::{Begun, Job};
 use super::run_error::RunError;
-use super::task_files::{DeliveredFiles, links, owner};
+use super::task_files::{DeliveredFiles, Files, links, owner};
 use super::task_versions::TaskVersions;
 use super::work::Work;
 use super::{container_settings, health};
@@ -26,51 +28,87 @@ use crate::runner::{
     self, Container, ContainerSpec, LaunchSpec, RunningTask, SecretVariable, TaskMounts, TaskUser,
 };
 
-impl Job {
-    pub(super) async fn start(
-        &self,
-        work: Arc<Work>,
-        versions: &mut TaskVersions,
-        works: &watch::Receiver<Arc<Work>>,
-    ) -> Result<Begun, RunError> {
-        if let Some(assignment) = work.assignments.get(&self.task) {
-            versions.set_wanted(assignment);
-        }
-        let filler = self.filler();
-        let hostname = self.spec.hostname.as_ref().map(|name| filler.text(name.as_str()));
-        let hostname = hostname.transpose()?;
+/// A task with its templates filled in.
+pub(super) struct Prepared {
+    texts: Texts,
+    files: Files,
+    registry: Option<Credential>,
+}
+
+struct Texts {
+    hostname: Option<String>,
+    env: Vec<String>,
+    /// The name and the options of a container.
+    container: Option<(String, ContainerOptions)>,
+}
+
+impl Texts {
+    fn fill(filler: &Filler<'_>) -> Result<Self, RunError> {
+        let spec = filler.spec();
+        let hostname = spec.hostname.as_ref().map(|name| filler.text(name.as_str())).transpose()?;
         if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {
             return Err(RunError::Hostname);
         }
-        let files = self.files(&work.values, versions)?;
+        let container = spec.image.as_ref().map(|image| {
+            let name = filler.text("{{.Task.Name}}")?;
+            Ok::<_, RunError>((name, container_settings::filled(filler, &image.options)?))
+        });
+        Ok(Self { hostname, env: filler.env()?, container: container.transpose()? })
+    }
+
+    fn bytes(&self) -> usize {
+        self.env.iter().map(String::len).sum()
+    }
+}
+
+impl Job {
+    /// Opens the task's values and fills in its templates. This can be cancelled.
+    pub(super) async fn prepare(
+        &self,
+        work: Arc<Work>,
+        versions: &mut TaskVersions,
+    ) -> Result<Prepared, RunError> {
+        if let Some(assignment) = work.assignments.get(&self.task) {
+            versions.set_wanted(assignment);
+        }
+        let cost = self.open(&work.values, versions)?;
+        let registry = self.registry(&work)?;
+        // It may hold the manager, which a demotion closes.
+        drop(work);
+        let texts = self.recipient().fill(Texts::fill).await?;
+        let files = self.files(cost + texts.bytes(), versions).await?;
+        Ok(Prepared { texts, files, registry })
+    }
+
+    pub(super) async fn start(
+        &self,
+        Prepared { texts, mut files, registry }: Prepared,
+        versions: &mut TaskVersions,
+        works: &watch::Receiver<Arc<Work>>,
+    ) -> Result<Begun, RunError> {
+        let Texts { hostname, env, container } = texts;
         let service = self.facts.as_ref().map(|facts| facts.service);
         let reader = Reader { task: self.task, service, user: self.owner() };
         let (delivery, wanted) = (&self.setup.delivery, self.spec.delivery);
-        let (secrets, mount) = delivery.deliver(wanted, files.secrets, reader)?;
+        let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
         // They are no secrets: a file system of the task's own is not for them.
         let wanted = if wanted == Delivery::Strict { Delivery::Shared } else { wanted };
-        let configs = files.configs.map(|files| delivery.deliver(wanted, files, reader));
+        let configs = files.configs.clone().map(|files| delivery.deliver(wanted, files, reader));
         let configs = configs.transpose()?;
         let (configs, config_mount) = configs.unzip();
         versions.mark_shown();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
-        let (delivered, env) = (DeliveredFiles { secrets, configs }, filler.env()?);
+        let delivered = DeliveredFiles { secrets, configs };
         let (mut own_health, mut started) = (None, None);
-        let mut running = match &self.spec.image {
+        let mut running = match self.spec.image.as_ref().zip(container) {
             None => self.command(env, hostname, mounts, &delivered).await?,
-            Some(image) => {
-                let name = filler.text("{{.Task.Name}}")?;
-                let options = container_settings::filled(&filler, &image.options)?;
+            Some((image, (name, options))) => {
                 let container = self.contained((image, &options), name, env, hostname);
-                let registry = self.registry(&work, image)?;
-                // It may hold the manager, which a demotion closes while the image is pulled.
-                drop(work);
                 let made = self.container(&container, registry, mounts, &delivered).await?;
                 own_health = health::of_image(made.check());
                 // Its image may have taken an hour to come.
                 let now = Arc::clone(&works.borrow());
-                self.catch_up(&now, &delivered, versions)?;
-                drop(now);
+                files = self.catch_up(now, &delivered, versions).await?.unwrap_or(files);
                 let id = made.id().to_owned();
                 let running = self.start_container(made, &delivered).await?;
                 started = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
@@ -82,7 +120,7 @@ impl Job {
             tracing::warn!(task = %self.task, %error, "the task will stop with this daemon");
             None
         });
-        Ok(Begun { delivered, running, ties, own_health, container: started })
+        Ok(Begun { delivered, files: Some(files), running, ties, own_health, container: started })
     }
 
     async fn command(
@@ -147,27 +185,34 @@ impl Job {
     }
 
     /// With what its image is fetched, if the service says so.
-    fn registry(&self, work: &Work, image: &Image) -> Result<Option<String>, RunError> {
-        let Some(grant) = self.spec.registry() else { return Ok(None) };
+    fn registry(&self, work: &Work) -> Result<Option<Credential>, RunError> {
+        let Some((grant, image)) = self.spec.registry().zip(self.spec.image.as_ref()) else {
+            return Ok(None);
+        };
         let (class, name) = (grant.class, grant.name.to_string());
         let key = work.assignments.get(&self.task).and_then(Assignment::registry);
         let value = key.map(|key| work.values.get(key)).transpose();
         let value =
             value.map_err(|source| RunError::Value { class, name: name.clone(), source })?;
         let value = value.flatten().ok_or(RunError::Missing(class, name))?;
-        Ok(Some(image_credentials::header(&image.reference, value.content.expose())?))
+        let header = image_credentials::header(&image.reference, value.content.expose())?;
+        Ok((!header.is_empty()).then_some(Credential { secret: grant.object, header }))
     }
 
     async fn container(
         &self,
         spec: &ContainerSpec,
-        registry: Option<String>,
+        registry: Option<Credential>,
         mounts: TaskMounts,
         files: &DeliveredFiles,
     ) -> Result<Container, RunError> {
         let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
         containers.make_bridges(self.spec.networks()).await?;
-        let container = Container::make(&containers.engine, spec, registry, mounts).await?;
+        let folder = &self.setup.private_images;
+        private_images::authorize(&containers.engine, folder, &spec.image, registry.as_ref())
+            .await?;
+        let header = registry.map(|credential| credential.header);
+        let container = Container::make(&containers.engine, spec, header, mounts).await?;
         for other in self.spec.networks().iter().skip(1) {
             let names = other.names(self.service_name());
             containers.engine.connect(container.id(), &other.network, names).await?;
@@ -204,19 +249,22 @@ impl Job {
     }
 
     /// Shows a task that has not begun what it is to read by now.
-    fn catch_up(
+    async fn catch_up(
         &self,
-        work: &Work,
+        work: Arc<Work>,
         delivered: &DeliveredFiles,
         versions: &mut TaskVersions,
-    ) -> Result<(), RunError> {
+    ) -> Result<Option<Files>, RunError> {
         let assignment = work.assignments.get(&self.task);
-        if assignment.is_some_and(|assignment| versions.set_wanted(assignment)) {
-            let files = self.files(&work.values, versions)?;
-            delivered.replace(files).map_err(RunError::Replace)?;
-            versions.mark_shown();
+        if !assignment.is_some_and(|assignment| versions.set_wanted(assignment)) {
+            return Ok(None);
         }
-        Ok(())
+        let cost = self.open(&work.values, versions)?;
+        drop(work);
+        let files = self.files(cost, versions).await?;
+        delivered.replace(files.clone()).map_err(RunError::Replace)?;
+        versions.mark_shown();
+        Ok(Some(files))
     }
 
     /// What Docker says of a task's container.

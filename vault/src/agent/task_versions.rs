@@ -78,6 +78,13 @@ impl TaskVersions {
         changes_files
     }
 
+    /// Returns the length of what the files are to show, counting each version once.
+    pub(super) fn wanted_bytes(&self, values: &Values) -> usize {
+        let keys: BTreeSet<_> =
+            self.files.iter().filter_map(|file| file.key(file.wanted)).collect();
+        keys.into_iter().map(|key| values.length(key)).sum()
+    }
+
     /// Opens what the files are to show, unless it is open.
     pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
         for file in &self.files {

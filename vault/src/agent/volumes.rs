@@ -127,6 +127,8 @@ struct Inner {
     assigned: Option<BTreeSet<String>>,
     /// Tasks from before their service became strict: what they read until they end is not shown any more.
     refused: BTreeSet<TaskId>,
+    /// Tasks that are starting, with their services.
+    starting: BTreeMap<TaskId, String>,
     ledger: Ledger,
     /// How often each unit has loaded a credential.
     loads_counted: BTreeMap<String, u64>,
@@ -294,9 +296,15 @@ impl Volumes {
         inner.ledger.containers.clear();
     }
 
+    /// Notes that a task has begun to start.
+    pub(crate) fn expect(&self, service: &str, task: TaskId) {
+        self.inner.lock().starting.insert(task, service.to_owned());
+    }
+
     /// A task reads these files from now on.
     pub(crate) fn tell(&self, service: &str, source: Source) {
         let mut inner = self.inner.lock();
+        inner.starting.remove(&source.task);
         if inner.refused.contains(&source.task) {
             return;
         }
@@ -325,6 +333,7 @@ impl Volumes {
     pub(crate) fn ended(&self, service: &str, task: TaskId) {
         let mut inner = self.inner.lock();
         inner.refused.remove(&task);
+        inner.starting.remove(&task);
         let Some(tasks) = inner.read.get_mut(service) else { return };
         tasks.retain(|known| known.task != task);
         if tasks.is_empty() {
@@ -366,7 +375,9 @@ impl Volumes {
 
     /// Nobody but its tasks is to read what this service has.
     pub(crate) fn refuse(&self, service: &str) {
-        let mut inner = self.inner.lock();
+        let inner = &mut *self.inner.lock();
+        let starting = inner.starting.extract_if(.., |_, name| name == service);
+        inner.refused.extend(starting.map(|(task, _)| task));
         let earlier = inner.read.remove(service).into_iter().flatten();
         inner.refused.extend(earlier.map(|source| source.task));
         inner.take(service);

@@ -45,8 +45,20 @@ pub(crate) struct Value {
 }
 
 impl Values {
+    /// Returns the length of one version without opening it, or 0 if it is not there.
+    pub(super) fn length(&self, key: ValueKey) -> usize {
+        let length = match self {
+            Self::Opened(values) => values.get(&key).map(|value| value.content.len()),
+            Self::Sealed(manager) => manager.consensus().with_state(|state| {
+                let object = state.of_class(key.class).get(key.object)?;
+                Some(object.version(key.version)?.sealed.value_len())
+            }),
+        };
+        length.unwrap_or(0)
+    }
+
     /// One version; nothing if it is not there.
-    pub(super) fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
+    pub(crate) fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
         let ValueKey { class, object, version } = key;
         match self {
             Self::Opened(values) => Ok(values.get(&key).cloned()),

@@ -81,6 +81,11 @@ impl Confiner {
         confiner
     }
 
+    /// Returns the memory that all tasks of commands may take together.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
     fn has(&self, controller: Controller) -> bool {
         self.hierarchies.iter().any(|one| one.controllers.contains(&controller))
     }

@@ -24,7 +24,7 @@ pub(super) const DESCRIPTORS_MAX: usize = 8;
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(20);
 
 /// An image is fetched from a registry that may be far and slow.
-pub(super) const IMAGE_PULL_MAX: Duration = Duration::from_hours(1);
+pub(crate) const IMAGE_PULL_MAX: Duration = Duration::from_hours(1);
 
 /// Starting a container takes a second at most on a machine that is not in trouble.
 pub(super) const CONTAINER_START_MAX: Duration = Duration::from_mins(2);

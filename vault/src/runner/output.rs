@@ -104,6 +104,11 @@ impl OutputRing {
         self.next_position
     }
 
+    /// Returns the memory that the kept lines take.
+    pub fn bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
     /// How many bytes of lines are no longer kept.
     pub fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes

@@ -20,7 +20,9 @@ fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
     let folder = testing::folder();
     let volumes = volumes_in(folder.path());
     volumes.tell("web", source(1, Vec::new()));
+    volumes.expect("web", source(3, Vec::new()).task);
     volumes.refuse("web");
+    volumes.tell("web", source(3, Vec::new()));
     volumes.tell("web", source(1, Vec::new()));
     assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
     volumes.tell("web", source(2, Vec::new()));

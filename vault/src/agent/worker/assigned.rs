@@ -1,15 +1,17 @@
 //! What the managers gave this worker to do, with the values for it in guarded memory, and the way to say how it
 //! goes. Both outlive sessions: tasks go on with what they have while no manager is reached.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vault_core::assignment::Assignments;
+use vault_core::assignment::{Assignment, Assignments};
 use vault_core::command::TaskReport;
-use vault_core::id::TaskId;
+use vault_core::id::{ServiceId, TaskId};
+use vault_core::labels::Labels;
 use vault_core::limits::WORKER_CALL_MAX;
+use vault_core::service::TaskSpec;
 
 use crate::agent::assignments::{AssignmentUpdate, Reporter};
 use crate::agent::{Values, Work};
@@ -65,7 +67,10 @@ impl Assigned {
         }
         for (task, assignment) in given.tasks {
             match assignment {
-                Some(assignment) => sheet.assignments.insert(task, assignment),
+                Some(assignment) => {
+                    let assignment = sheet.share(assignment);
+                    sheet.assignments.insert(task, assignment)
+                }
                 None => sheet.assignments.remove(&task),
             };
         }
@@ -76,6 +81,7 @@ impl Assigned {
             };
         }
         if !given.goes_on {
+            sheet.forget_unused();
             let (assignments, values) = (sheet.assignments.clone(), sheet.values.clone());
             let values = Values::Opened(values);
             self.works.send_replace(Arc::new(Work { assignments, values, is_told: true }));
@@ -88,4 +94,57 @@ impl Assigned {
 pub(super) struct Sheet {
     assignments: Assignments,
     values: BTreeMap<vault_core::assignment::ValueKey, crate::agent::Value>,
+    /// The labels and specifications of each service, so that its tasks share one copy.
+    shared: BTreeMap<ServiceId, (Labels, Vec<Weak<TaskSpec>>)>,
+}
+
+impl Sheet {
+    /// Replaces the large parts of an assignment with equal ones that are here already.
+    fn share(&mut self, mut assignment: Assignment) -> Assignment {
+        let Some(facts) = assignment.facts.as_mut().map(Arc::make_mut) else { return assignment };
+        let (labels, specs) = self.shared.entry(facts.service).or_default();
+        if *labels != facts.labels {
+            labels.clone_from(&facts.labels);
+        }
+        facts.labels = labels.clone();
+        if let Some(spec) = &mut assignment.spec {
+            specs.retain(|known| known.strong_count() > 0);
+            match specs.iter().filter_map(Weak::upgrade).find(|known| known == spec) {
+                Some(known) => *spec = known,
+                None => specs.push(Arc::downgrade(spec)),
+            }
+        }
+        assignment
+    }
+
+    fn forget_unused(&mut self) {
+        let facts = self.assignments.values().filter_map(|task| task.facts.as_ref());
+        let used: BTreeSet<_> = facts.map(|facts| facts.service).collect();
+        self.shared.retain(|service, _| used.contains(service));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vault_core::assignment::Facts;
+    use vault_core::task::TaskState;
+
+    use super::*;
+
+    #[test]
+    fn the_tasks_of_a_service_share_its_specification() {
+        let mut sheet = Sheet::default();
+        let [one, other] = [1, 2].map(|slot| {
+            let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
+            sheet.share(Assignment {
+                spec: Some(Arc::default()),
+                facts: Some(Arc::new(Facts { service, service_name: "web".into(), labels, slot })),
+                desired: TaskState::Running,
+                reached: TaskState::Assigned,
+                versions: Vec::new(),
+                seen: 0,
+            })
+        });
+        assert!(Arc::ptr_eq(&one.spec.unwrap(), &other.spec.unwrap()));
+    }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use vault_core::limits::ENGINE_ANSWER_MAX;
 use vault_core::service::{Port, Protocol, Word};
 
-use crate::os::unix_http::{JSON, Local, LocalError, quoted};
+use crate::os::unix_http::{JSON, Local, LocalError, next, quoted};
 use crate::runner::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
@@ -61,6 +61,44 @@ impl Engine {
     pub(crate) async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
         self.local.ask(Method::POST, &path, None).await.map(drop)
+    }
+
+    /// Has the engine fetch the image. What it says meanwhile are lines of JSON; one with an error is the last.
+    pub(crate) async fn pull(
+        &self,
+        repository: &str,
+        tag: &str,
+        registry: &str,
+    ) -> Result<(), LocalError> {
+        let (from, tag) = (quoted(repository), quoted(tag));
+        let path = format!("/images/create?fromImage={from}&tag={tag}");
+        let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
+        let nothing = (JSON, String::new());
+        let mut answer = self.local.open_with(Method::POST, &path, nothing, header).await?;
+        let mut line = Vec::new();
+        while let Some(data) = next(&mut answer).await? {
+            for part in data.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                refuse_error(&mut line)?;
+            }
+            line.truncate(crate::runner::limits::SPEC_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    /// Returns the ID of an image that the engine has, without its `sha256:`.
+    pub(crate) async fn image_id(
+        &self,
+        repository: &str,
+        tag: &str,
+    ) -> Result<Option<String>, LocalError> {
+        let path = format!("/images/{}/json", image_name(repository, tag));
+        let image = match self.local.ask(Method::GET, &path, None).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            image => image?,
+        };
+        let id = image["Id"].as_str().and_then(|id| id.rsplit(':').next());
+        Ok(Some(id.ok_or(LocalError::Missing("an image's ID"))?.to_owned()))
     }
 
     /// The ports of the node that a running container has.
@@ -164,6 +202,24 @@ fn users(containers: &Value, driver: &str) -> Vec<VolumeUser> {
         Some(user).filter(|user| !user.volumes.is_empty())
     };
     containers.as_array().into_iter().flatten().filter_map(user).collect()
+}
+
+/// Consumes a line of a pull's progress once it is complete, and fails if it reports an error.
+fn refuse_error(line: &mut Vec<u8>) -> Result<(), LocalError> {
+    if !line.ends_with(b"\n") {
+        return Ok(());
+    }
+    let said = serde_json::from_slice::<Value>(&std::mem::take(line)).unwrap_or_default();
+    let status = hyper::StatusCode::BAD_GATEWAY;
+    said["error"]
+        .as_str()
+        .map_or(Ok(()), |text| Err(LocalError::Refused { status, text: text.to_owned() }))
+}
+
+/// Joins a repository with a tag or a digest.
+pub(super) fn image_name(repository: &str, tag: &str) -> String {
+    let separator = if tag.contains(':') { '@' } else { ':' };
+    format!("{repository}{separator}{tag}")
 }
 
 #[cfg(test)]

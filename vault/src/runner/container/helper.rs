@@ -132,7 +132,7 @@ async fn make(
     let image = match engine.local.ask(Method::GET, &path, None).await {
         Err(error) if error.is_not_found() => {
             let failed = |source| HelperError::Pull { image: plan.image(), source };
-            pull(engine, plan, &registry).await.map_err(failed)?;
+            engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(failed)?;
             engine.local.ask(Method::GET, &path, None).await?
         }
         known => known?,
@@ -160,32 +160,6 @@ async fn make(
     }
     let check = if is_short { check } else { Value::Null };
     Ok(Made { container, warnings: warnings.join("; "), check, placed })
-}
-
-/// Has the engine fetch the image. What it says meanwhile are lines of JSON; one with an error is the last.
-async fn pull(engine: &Engine, plan: &Plan, registry: &str) -> Result<(), LocalError> {
-    let (from, tag) = (quoted(&plan.repository), quoted(&plan.tag));
-    let path = format!("/images/create?fromImage={from}&tag={tag}");
-    let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
-    let nothing = (JSON, String::new());
-    let mut answer = engine.local.open_with(Method::POST, &path, nothing, header).await?;
-    let mut line = Vec::new();
-    while let Some(data) = next(&mut answer).await? {
-        for part in data.split_inclusive(|byte| *byte == b'\n') {
-            line.extend_from_slice(part);
-            if !part.ends_with(b"\n") {
-                continue;
-            }
-            let said = serde_json::from_slice::<Value>(&line).unwrap_or_default();
-            line.clear();
-            if let Some(error) = said["error"].as_str() {
-                let (status, text) = (hyper::StatusCode::BAD_GATEWAY, error.to_owned());
-                return Err(LocalError::Refused { status, text });
-            }
-        }
-        line.truncate(crate::runner::limits::SPEC_BYTES_MAX);
-    }
-    Ok(())
 }
 
 /// Starts the container. Gives its first process, or 0 if that is over already.

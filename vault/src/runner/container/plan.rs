@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use proto::processes as wire;
 use serde_json::{Map, Value, json};
 
+use super::engine::image_name;
 use super::{ContainerSpec, Engine};
 use crate::runner::limits::SPEC_BYTES_MAX;
 use crate::runner::message::{self, DecodeError};
@@ -53,7 +54,7 @@ impl Plan {
 
     /// The image, as the engine is asked for it.
     pub(super) fn image(&self) -> String {
-        image(&self.repository, &self.tag)
+        image_name(&self.repository, &self.tag)
     }
 
     pub(super) fn has_tty(&self) -> bool {
@@ -102,11 +103,6 @@ impl Plan {
     }
 }
 
-fn image(repository: &str, tag: &str) -> String {
-    let separator = if tag.contains(':') { '@' } else { ':' };
-    format!("{repository}{separator}{tag}")
-}
-
 /// What makes the container. It is never restarted by the engine: whether another task comes, the cluster decides.
 fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
     let [secrets, configs] = Plan::places(&spec.way);
@@ -130,7 +126,7 @@ fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
     host["Mounts"] = mounts.into();
     host["RestartPolicy"] = json!({"Name": "no"});
     body.insert("HostConfig".to_owned(), host);
-    body.insert("Image".to_owned(), image(&spec.image.0, &spec.image.1).into());
+    body.insert("Image".to_owned(), image_name(&spec.image.0, &spec.image.1).into());
     body.insert("Env".to_owned(), json!(spec.env));
     body.insert("Labels".to_owned(), json!(spec.labels));
     body.insert("User".to_owned(), json!(spec.user));
@@ -198,7 +194,7 @@ mod tests {
         assert_eq!(body(&spec(), false), expected);
         expected["HostConfig"]["Mounts"] = json!([bind("secrets"), bind("configs"), 1]);
         assert_eq!(body(&spec(), true), expected);
-        assert_eq!(image("a/b", "sha256:00"), "a/b@sha256:00");
+        assert_eq!(image_name("a/b", "sha256:00"), "a/b@sha256:00");
     }
 
     #[test]
