@@ -28,7 +28,8 @@ use std::future::pending;
 use std::sync::Arc;
 
 use docker_api::{Backend, Calls, Engine, Protect};
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, try_join};
 use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tonic::body::Body;
@@ -52,20 +53,32 @@ pub(crate) async fn serve(
     daemon: Arc<Daemon>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), tonic::transport::Error> {
-    let ((grpc, callers), (logins, strangers)) = (listener::incoming(), listener::incoming());
-    let servers = listener::Servers { grpc, logins, docker: Arc::new(docker(Arc::clone(&daemon))) };
+    let [(owner, of_owner), (grpc, callers), (logins, strangers)] =
+        [(); 3].map(|()| listener::incoming());
+    let (is_rootless, docker) = (daemon.is_rootless(), Arc::new(docker(Arc::clone(&daemon))));
+    let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
+    let servers = listener::Servers { is_owner, owner, grpc, logins, docker };
     let _remote = remote.map(|remote| remote.start(&daemon, servers.clone()));
     tokio::spawn(listener::sort_connections(socket, servers));
-    let logins =
-        serve_grpc(Arc::clone(&daemon), strangers, STRANGER_STREAMS_MAX, Box::pin(pending()));
+    let server = |incoming, streams_max, stop| {
+        let gate = authorize::GateLayer::new(Arc::clone(&daemon));
+        serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
+    };
+    let (stop, streams_max) = (stop.shared(), listener::STREAMS_PER_CONNECTION_MAX);
+    // Only root's calls share the threads of Raft, so root can always get in.
+    let logins = daemon.callers.spawn(server(strangers, STRANGER_STREAMS_MAX, pending().boxed()));
+    let others = daemon.callers.spawn(server(callers, streams_max, stop.clone().boxed()));
+    // A panic there was logged where it happened.
+    let others = async { others.await.unwrap_or(Ok(())) };
     tokio::select! {
-        served = serve_grpc(daemon, callers, listener::STREAMS_PER_CONNECTION_MAX, Box::pin(stop)) => served,
-        Err(error) = logins => Err(error),
+        served = try_join(server(of_owner, streams_max, stop.boxed()), others) => served.map(drop),
+        Ok(Err(error)) = logins => Err(error),
     }
 }
 
 async fn serve_grpc(
     daemon: Arc<Daemon>,
+    gate: authorize::GateLayer,
     incoming: listener::Incoming,
     streams_max: u32,
     stop: BoxFuture<'static, ()>,
@@ -76,7 +89,7 @@ async fn serve_grpc(
         .http2_max_header_list_size(listener::HEADER_BYTES_MAX)
         .initial_stream_window_size(listener::WINDOW_BYTES)
         .initial_connection_window_size(listener::WINDOW_BYTES)
-        .layer(authorize::GateLayer::new(Arc::clone(&daemon)))
+        .layer(gate)
         .serve_with_incoming_shutdown(dispatch::Dispatch(daemon), incoming, stop)
         .await
 }
@@ -85,17 +98,16 @@ async fn serve_grpc(
 /// root's alone.
 fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
-    let quotas = quota::Quotas::default();
+    let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());
     let calls = authorize::GateLayer::new(Arc::clone(&daemon))
         .layer(dispatch::Dispatch(Arc::clone(&daemon)));
     move |mut connection| {
         let peer = connection.connect_info();
         let caller = authorize::caller(&peer, daemon.is_rootless());
-        let quota = if caller.owns_daemon() {
-            Arc::new(Semaphore::new(Semaphore::MAX_PERMITS))
-        } else {
-            quotas.of(peer.counted_as)
-        };
+        let key = Some(peer.counted_as).filter(|_| !caller.owns_daemon());
+        let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
+        let [quota, lists] =
+            [&quotas, &lists].map(|all| key.map_or_else(unlimited, |key| all.of(key)));
         // Without a descriptor for it nobody is served.
         let Ok(other_end) = connection.of_docker() else { return };
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
@@ -105,12 +117,16 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let engine = engine.clone().filter(|_| caller.owns_daemon());
         let (calls, completions) = (Calls::new(calls), daemon.completions.clone());
         let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
-        let backend = Backend { calls, engine, chance: entropy::random, quota, protect };
-        tokio::spawn(async move {
+        let backend = Backend { calls, engine, chance: entropy::random, quota, lists, protect };
+        let serving = async move {
             tokio::select! {
                 () = docker_api::serve(connection, backend) => {}
                 () = other_end.gone() => {}
             }
-        });
+        };
+        match key {
+            Some(key) => daemon.callers.spawn(daemon.paces.of(key).run(serving)),
+            None => tokio::spawn(serving),
+        };
     }
 }

@@ -7,7 +7,7 @@ use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
 use rustls::pki_types::ServerName;
 use vault_core::audit::DAY_SECS;
-use vault_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN};
+use vault_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
 
 use crate::api::remote::TlsFiles;
 use crate::audit::{self, Sink};
@@ -89,9 +89,22 @@ pub struct Args {
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]
     pub memory_budget: u64,
 
+    /// The percentage of --memory-budget, and of all tasks, that callers with rights over one prefix may use
+    #[arg(long, env = "COFFERD_PREFIX_SHARE", value_name = "PERCENT", default_value_t = PREFIX_SHARE_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=100))]
+    pub prefix_share: u8,
+
     /// Memory that all tasks of commands may take together, in bytes [default: all but a tenth, or all but 512 MiB]
     #[arg(long, env = "COFFERD_TASKS_MEMORY", value_name = "BYTES", value_parser = clap::value_parser!(u64).range(MEMORY_LIMIT_BYTES_MIN..))]
     pub tasks_memory: Option<u64>,
+
+    /// Memory that this daemon may hold for tasks, in bytes: their specifications, files and output
+    /// [default: a quarter of --tasks-memory, at least 32 MiB]
+    #[arg(long, env = "COFFERD_TASK_DATA_MEMORY", value_name = "BYTES")]
+    pub task_data_memory: Option<u64>,
+
+    /// Start no tasks on this node, for example to remove a service that overloads it
+    #[arg(long, env = "COFFERD_NO_TASKS", value_parser = FalseyValueParser::new())]
+    pub no_tasks: bool,
 
     /// Bytes of one file of the log, 65536 to 1073741824. Smaller ones spare a small disk and cost speed
     #[arg(long, env = "COFFERD_LOG_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 33_554_432, value_parser = clap::value_parser!(u64).range(65_536..=1_073_741_824))]

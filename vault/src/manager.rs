@@ -36,7 +36,7 @@ mod tokens;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use pki::rotation::Generation;
@@ -185,6 +185,8 @@ impl RequestContext {
 pub struct Limits {
     /// Bytes that secrets, configs and services may take.
     pub memory_budget: u64,
+    /// The percentage of that, and of all tasks, that the names of one prefix may take.
+    pub prefix_share: u8,
     pub space: Space,
     pub log: log::Options,
     pub audit: Settings,
@@ -214,6 +216,7 @@ pub struct Manager {
     locking: Locking,
     space: Space,
     memory_budget: u64,
+    prefix_share: u8,
     under_way: UnderWay,
     meters: Arc<Meters>,
     sessions: Sessions,
@@ -223,8 +226,6 @@ pub struct Manager {
     reports: Reports,
     probes: Probes,
     controllers: Controllers,
-    /// Whether this manager has had no leader for half a minute.
-    is_lost: AtomicBool,
 }
 
 impl Manager {
@@ -287,7 +288,7 @@ impl Manager {
             lost: Box::new(crate::os::fail_stop::after_disk_lost),
         })
         .await?;
-        let Limits { memory_budget, space, meters, .. } = limits;
+        let Limits { memory_budget, prefix_share, space, meters, .. } = limits;
         Ok(Self {
             membership,
             keys,
@@ -298,6 +299,7 @@ impl Manager {
             locking,
             space,
             memory_budget,
+            prefix_share,
             under_way: UnderWay::default(),
             meters,
             sessions: Sessions::default(),
@@ -307,7 +309,6 @@ impl Manager {
             reports: Reports::default(),
             probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
-            is_lost: AtomicBool::new(false),
         })
     }
 
@@ -344,15 +345,6 @@ impl Manager {
     /// TLS as this node speaks it.
     pub fn tls(&self) -> &Arc<Tls> {
         &self.tls
-    }
-
-    /// Whether nobody leads for half a minute.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.is_lost.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_lost(&self, is_lost: bool) {
-        self.is_lost.store(is_lost, Ordering::Relaxed);
     }
 
     /// Sessions of nodes, while this manager leads.

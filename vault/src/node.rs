@@ -57,8 +57,9 @@ use crate::manager::{
 use crate::manager::{disk_lock, node_sessions};
 use crate::os::address::AddressError;
 use crate::os::completion::Completions;
-use crate::os::low_priority_runtime::LowPriorityRuntime;
+use crate::os::pace::Paces;
 use crate::os::poll_limiter::PollLimiter;
+use crate::os::side_runtime::{NICE, SideRuntime};
 use crate::raft::View;
 use crate::recovery::restore::RestoreError;
 use crate::runner::{Confiner, Engine, NetworkPool, watch_silence};
@@ -86,6 +87,9 @@ pub struct Config {
     pub limits: Limits,
     pub is_rootless: bool,
     pub confiner: Confiner,
+    /// The bytes that this daemon may hold for tasks.
+    pub task_data_bytes: u64,
+    pub starts_tasks: bool,
     /// The socket of the Docker Engine that runs images here, if one does.
     pub engine: Option<PathBuf>,
     pub network_pool: NetworkPool,
@@ -203,7 +207,12 @@ pub struct Daemon {
     /// For the ciphers that nodes ask for: handshakes and certificates.
     pub(crate) turns: Arc<PollLimiter>,
     /// Where a crowd of nodes is served.
-    pub(crate) aside: LowPriorityRuntime,
+    pub(crate) aside: SideRuntime,
+    /// Serves all callers except root.
+    pub(crate) callers: SideRuntime,
+    pub(crate) paces: Paces,
+    /// Runs the agent. It has the usual priority, because tasks inherit that.
+    tasks: SideRuntime,
     /// Calls of several steps, which continue when their client disconnects.
     pub(crate) completions: Completions,
     pub(crate) broker: Arc<Broker>,
@@ -272,7 +281,10 @@ impl Daemon {
             locked: locked::LockedNode::new(is_locked),
             founding: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
-            aside: LowPriorityRuntime::start(),
+            aside: SideRuntime::start("cofferd-nodes", NICE),
+            callers: SideRuntime::start("cofferd-callers", NICE),
+            paces: Paces::new(SideRuntime::threads()),
+            tasks: SideRuntime::start("cofferd-tasks", 0),
             completions: Completions::default(),
             broker: Arc::default(),
             relay: Arc::default(),
@@ -512,7 +524,7 @@ impl Daemon {
         let alone = self.founding.lock().await;
         self.stop_working(Word::End).await;
         self.wind_down().await;
-        self.aside.stop().await;
+        tokio::join!(self.aside.stop(), self.callers.stop(), self.tasks.stop());
         drop(alone);
         // What ends here is not there for another daemon.
         self.config.inheritance.supervisor.forget(FILES);

@@ -41,6 +41,8 @@ use crate::supervisor::client::SupervisorClient;
 
 /// A command line that does not parse. Docker's code.
 const EXIT_USAGE: u8 = 125;
+/// The least default of `--task-data-memory`.
+const TASK_DATA_BYTES_MIN: u64 = 32 << 20;
 /// How long an ending daemon lets open calls finish.
 const DRAIN: Duration = Duration::from_secs(2);
 
@@ -268,8 +270,12 @@ fn config(
     let audit = args.audit();
     let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
     let ports = ports.filter(|port| *port != 0).collect();
+    let confiner = Confiner::of_machine(&args.run_dir, args.tasks_memory, ports);
+    let task_data_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
     Config {
-        confiner: Confiner::of_machine(&args.run_dir, args.tasks_memory, ports),
+        confiner,
+        task_data_bytes: args.task_data_memory.unwrap_or(task_data_bytes),
+        starts_tasks: !args.no_tasks,
         network_pool: args.network_pool,
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
         docker_host: args.docker_host(),
@@ -280,6 +286,7 @@ fn config(
         managers: args.manager_addr,
         limits: Limits {
             memory_budget: args.memory_budget,
+            prefix_share: args.prefix_share,
             space,
             audit,
             meters: Arc::default(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 use vault_core::access::{AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who};
 use vault_core::command::Actor;
@@ -22,6 +22,11 @@ use crate::raft::{Freshness, View};
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(1);
 /// A stream that is silent is judged again so often.
 const JUDGE_EVERY: Duration = Duration::from_millis(250);
+
+/// How often a stream to another machine checks that this manager has a majority, and how long it
+/// waits for one. Together they stay below the promised 30 s.
+const MAJORITY_EVERY: Duration = Duration::from_secs(5);
+const MAJORITY_AWAITED: Duration = Duration::from_secs(15);
 
 /// What the door found of a caller.
 #[derive(Default)]
@@ -103,6 +108,8 @@ fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {
 pub(super) struct Reader {
     pub manager: Arc<Manager>,
     actor: Actor,
+    /// When the manager was last known to have a majority.
+    confirmed_at: Instant,
 }
 
 /// The answers of a call that streams.
@@ -111,7 +118,7 @@ pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send
 impl Reader {
     pub(super) fn of<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
         let actor = request_context(request, &[])?.actor.unwrap_or(Actor::NOBODY);
-        Ok(Self { manager: daemon.manager()?, actor })
+        Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
     }
 
     /// As of a state. The daemon's own user could read all of it from memory.
@@ -138,7 +145,7 @@ impl Reader {
             return source;
         }
         Box::pin(stream::unfold(Some((source, self, require)), async |open| {
-            let (mut source, reader, require) = open?;
+            let (mut source, mut reader, require) = open?;
             let next = reader.next_allowed(&mut source, &require).await?;
             let rest = next.is_ok().then_some((source, reader, require));
             Some((next, rest))
@@ -146,14 +153,14 @@ impl Reader {
     }
 
     async fn next_allowed<T>(
-        &self,
+        &mut self,
         source: &mut Answers<T>,
         require: &(impl Fn(&Rights) -> Result<(), AccessRefusal> + Sync),
     ) -> Option<Result<T, Status>> {
         loop {
             let next = timeout(JUDGE_EVERY, source.next()).await;
-            match (self.require_majority().and_then(|()| require(&self.rights()).or_status()), next)
-            {
+            let confirmed = self.require_majority().await;
+            match (confirmed.and_then(|()| require(&self.rights()).or_status()), next) {
                 (Err(refused), _) => return Some(Err(refused)),
                 (Ok(()), Ok(next)) => return next,
                 (Ok(()), Err(_)) => {}
@@ -162,12 +169,22 @@ impl Reader {
     }
 
     /// A manager that is cut off hears of no revocation.
-    fn require_majority(&self) -> Result<(), Status> {
-        if self.actor.caller == Some(Caller::Remote) && self.manager.is_lost() {
-            return Err(Status::unavailable(
-                "this manager has had no leader for half a minute: try again, or ask another one",
-            ));
+    async fn require_majority(&mut self) -> Result<(), Status> {
+        let is_remote = self.actor.caller == Some(Caller::Remote) || self.actor.client.is_some();
+        if !is_remote || self.confirmed_at.elapsed() < MAJORITY_EVERY {
+            return Ok(());
         }
+        let confirmed = async {
+            while self.manager.consensus().catch_up().await.is_err() {
+                sleep(JUDGE_EVERY).await;
+            }
+        };
+        Box::pin(timeout(MAJORITY_AWAITED, confirmed)).await.map_err(|_| {
+            Status::unavailable(
+                "this manager cannot reach a majority: try again, or ask another one",
+            )
+        })?;
+        self.confirmed_at = Instant::now();
         Ok(())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
@@ -52,11 +53,13 @@ fn terms(call: Call) -> Terms {
 pub(super) struct GateLayer {
     daemon: Arc<Daemon>,
     quotas: Quotas,
+    /// The runtime of Raft, on which the gate is created.
+    main: Handle,
 }
 
 impl GateLayer {
     pub(super) fn new(daemon: Arc<Daemon>) -> Self {
-        Self { daemon, quotas: Quotas::default() }
+        Self { daemon, quotas: Quotas::default(), main: Handle::current() }
     }
 }
 
@@ -97,8 +100,13 @@ where
         // The one that was made ready goes with the call.
         let fresh = self.inner.clone();
         let (mut inner, gate) = (std::mem::replace(&mut self.inner, fresh), self.gate.clone());
-        Box::pin(async move {
-            let mut visit = Visit::of(&gate.daemon, &request);
+        let mut visit = Visit::of(&gate.daemon, &request);
+        let paces = visit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
+        // Unlocking or leaving starts and stops Raft, which has to be on its own threads.
+        let changes_role =
+            visit.call.is_some_and(|call| matches!(call.who(), Who::Socket | Who::Root(_)));
+        let main = changes_role.then(|| gate.main.clone());
+        let answer: Answer = Box::pin(async move {
             let is_one_change = is_one_change(request.uri().path());
             let (request, reserved) = match gate.let_in(&mut visit, request).await {
                 Ok(admitted) => admitted,
@@ -125,7 +133,15 @@ where
                 Some(completions) => completions.protect(answer).await,
                 None => answer.await,
             }
-        })
+        });
+        let Some([of_call, of_body]) = paces else { return answer };
+        if let Some(main) = main {
+            let lost = |_| Ok(Status::internal("the call was cancelled").into_http());
+            return Box::pin(
+                async move { main.spawn(of_call.run(answer)).await.unwrap_or_else(lost) },
+            );
+        }
+        Box::pin(async move { Ok(quota::paced(of_call.run(answer).await?, of_body)) })
     }
 }
 

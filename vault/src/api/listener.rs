@@ -79,6 +79,9 @@ pub(super) enum Proof {
 /// Who takes connections once it is known what they speak.
 #[derive(Clone)]
 pub(super) struct Servers {
+    pub is_owner: Arc<dyn Fn(&Peer) -> bool + Send + Sync>,
+    /// gRPC for the daemon's own user.
+    pub owner: mpsc::Sender<io::Result<Connection>>,
     pub grpc: mpsc::Sender<io::Result<Connection>>,
     /// gRPC for strangers, who get very few calls at a time.
     pub logins: mpsc::Sender<io::Result<Connection>>,
@@ -122,7 +125,7 @@ pub(super) async fn sort_connections(socket: UnixListener, servers: Servers) {
     loop {
         let connection = tokio::select! {
             connection = accept(&socket, &places, &open) => connection,
-            () = servers.grpc.closed() => return,
+            () = servers.owner.closed() => return,
         };
         tokio::spawn(sort(connection, servers.clone()));
     }
@@ -167,6 +170,9 @@ async fn accept(
 async fn sort(mut connection: Connection, servers: Servers) {
     match connection.greeting().await {
         // While the server ends nobody takes it.
+        Some(true) if (servers.is_owner)(&connection.peer) => {
+            drop(servers.owner.send(Ok(connection)).await);
+        }
         Some(true) => drop(servers.grpc.send(Ok(connection)).await),
         Some(false) => (servers.docker)(connection),
         None => {}

@@ -10,13 +10,15 @@ use std::task::{Context, Poll, ready};
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::Response;
 use vault_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
 use vault_core::places::LimitKey;
+
+use crate::os::pace::Pace;
 
 /// gRPC's head of a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
@@ -108,6 +110,7 @@ impl Quotas {
             head: Vec::new(),
             missing: 0,
             is_awaited: terms.is_prompt,
+            begun: terms.is_prompt.then(Instant::now),
             late: None,
         };
         Ok((Body::new(metered), reserved))
@@ -125,7 +128,9 @@ struct Metered {
     missing: usize,
     /// Whether a message is due, or has begun.
     is_awaited: bool,
-    /// Its deadline, from the first time that it has to be waited for. Most messages are there at once.
+    /// When the call began, if its first message is due from then on and has not arrived.
+    begun: Option<Instant>,
+    /// Its deadline, once it has to be waited for. Most messages are there at once.
     late: Option<Pin<Box<Sleep>>>,
 }
 
@@ -151,7 +156,7 @@ impl Metered {
         }
         self.is_awaited = self.missing > 0 || !self.head.is_empty();
         if !self.is_awaited {
-            self.late = None;
+            (self.late, self.begun) = (None, None);
         }
         Ok(())
     }
@@ -178,7 +183,8 @@ impl hyper::body::Body for Metered {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         if polled.is_pending() && self.is_awaited {
-            self.late.get_or_insert_with(|| Box::pin(sleep(MESSAGE_PATIENCE)));
+            let deadline = self.begun.unwrap_or_else(Instant::now) + MESSAGE_PATIENCE;
+            self.late.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         }
         if self.late.as_mut().is_some_and(|late| late.as_mut().poll(context).is_ready()) {
             return Poll::Ready(Some(Err(Status::deadline_exceeded(
@@ -244,6 +250,30 @@ impl hyper::body::Body for Unsent {
             Poll::Ready(first) => first.is_none(),
             Poll::Pending => self.body.is_end_stream(),
         }
+    }
+}
+
+/// Charges the caller for the CPU time of the rest of an answer, such as a stream.
+pub(super) fn paced(response: Response<Body>, pace: Pace) -> Response<Body> {
+    response.map(|body| Body::new(Paced(body, pace)))
+}
+
+struct Paced(Body, Pace);
+
+impl hyper::body::Body for Paced {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self(body, pace) = &mut *self;
+        pace.poll(context, |context| Pin::new(body).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
     }
 }
 
@@ -360,6 +390,16 @@ mod tests {
             let expected = is_late.then_some(tonic::Code::DeadlineExceeded);
             assert_eq!(end_of(Terms { is_prompt, ..TERMS }, &said).await, expected, "{said:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_of_a_silent_caller_includes_its_admission() {
+        let (terms, silence) = (Terms { is_prompt: true, ..TERMS }, Body::new(Said(Vec::new())));
+        let begun = Instant::now();
+        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, silence).unwrap();
+        sleep_until(begun + MESSAGE_PATIENCE / 2).await;
+        poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap_err();
+        assert_eq!(begun.elapsed().as_secs(), MESSAGE_PATIENCE.as_secs());
     }
 
     /// How a call ends that says so much and no more, if it does.

@@ -120,7 +120,7 @@ impl Remote {
             places: ConnectionSlots::new(CONNECTIONS),
             servers,
         };
-        Serving(tokio::spawn(self.serve(Arc::new(door))).abort_handle())
+        Serving(daemon.callers.spawn(self.serve(Arc::new(door))).abort_handle())
     }
 
     async fn serve(self, door: Arc<Door>) {

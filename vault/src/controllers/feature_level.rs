@@ -79,6 +79,7 @@ mod tests {
         };
         Limits {
             memory_budget: 1 << 20,
+            prefix_share: 100,
             space,
             log,
             meters: Arc::default(),

@@ -17,8 +17,6 @@ use crate::manager::Manager;
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// The pause between probes while there is no leader.
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// After this long without a leader, the manager stops serving remote clients.
-const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Runs until consensus stops, or until this manager's removal is certain. Returns `true` in the
 /// second case.
@@ -49,13 +47,12 @@ async fn watch(manager: &Manager) {
         timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
         manager.dialer().start_raft();
     }
-    let (mut led_at, mut probe_at, mut logged) = (Instant::now(), Instant::now(), None);
+    let (mut probe_at, mut logged) = (Instant::now(), None);
     loop {
         let has_leader = manager.consensus().standing().leader.is_some();
         if has_leader {
-            (led_at, logged) = (Instant::now(), None);
+            logged = None;
         }
-        manager.set_lost(led_at.elapsed() >= LOST_AFTER);
         if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
         {
             let replies = manager.probe_peers().await;

@@ -44,6 +44,7 @@ async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let limits = Limits {
         memory_budget: 1 << 20,
+        prefix_share: 100,
         space,
         log,
         meters: Arc::default(),

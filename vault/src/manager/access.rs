@@ -1,5 +1,6 @@
 //! People, as asked for: changes of the policy, the API root that they pin, and reads of values.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pki::key::{KeyDocument, KeyError, SigningKey};
@@ -19,6 +20,9 @@ use vault_memory::Guarded;
 use super::rate_limit::Limited;
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 use crate::os::{clock, counted_as, entropy};
+
+/// So many values take about as much room in the audit as the rest of a record.
+const VALUES_PER_READ: usize = 8;
 
 /// Why a key, a certificate or a value for people cannot be had.
 #[derive(Debug, thiserror::Error)]
@@ -86,11 +90,15 @@ impl Manager {
             }
             found.push((secret, version));
         }
-        if let Some(key) = limit_key(&context, &rights) {
-            self.count(Limited::Reads, key)?;
-        }
+        let mut named = BTreeSet::new();
         let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
-        let index = self.act_for(context, Action::Read(versions.collect())).await?.index;
+        let versions: Vec<_> = versions.filter(|version| named.insert(*version)).collect();
+        if let Some(key) = limit_key(&context, &rights) {
+            // The limit protects the audit, so a long record counts as several.
+            (0..=versions.len() / VALUES_PER_READ)
+                .try_for_each(|_| self.count(Limited::Reads, key))?;
+        }
+        let index = self.act_for(context, Action::Read(versions)).await?.index;
         let opened = found.into_iter().map(|(secret, version)| {
             let value = self.open_version(Class::Secret, secret.id, version)?;
             Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })

@@ -150,7 +150,14 @@ mod tests {
         let folder = crate::testing::folder();
         let (space, audit) = (Space::watch(folder.path().to_owned()).unwrap(), Settings::default());
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
-        let limits = Limits { memory_budget: 1 << 20, space, log, meters: Arc::default(), audit };
+        let limits = Limits {
+            memory_budget: 1 << 20,
+            prefix_share: 100,
+            space,
+            log,
+            meters: Arc::default(),
+            audit,
+        };
         let founding =
             Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
         let manager = init_cluster(folder.path(), founding, limits).await.unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Daemon;
 use crate::agent::volumes::Volumes;
-use crate::agent::{AgentHandle, HandedOverTask, Seat, Setup};
+use crate::agent::{AgentHandle, Budget, HandedOverTask, Seat, Setup};
 use crate::runner::Engine;
 
 /// The fate of this node's tasks when it gives up a role.
@@ -27,6 +27,9 @@ impl Daemon {
         Setup {
             delivery: Arc::clone(&self.delivery),
             logs: self.logs.clone(),
+            budget: Budget::new(self.config.task_data_bytes),
+            starts_tasks: self.config.starts_tasks,
+            private_images: self.config.state_dir.join("private-images"),
             is_rootless: self.config.is_rootless,
             hide,
             confiner: self.config.confiner.clone(),
@@ -47,7 +50,9 @@ impl Daemon {
     pub(super) fn seat_agent(&self, seat: Seat) {
         match &mut *self.agent.lock() {
             Some(agent) => agent.set_seat(Some(seat)),
-            none @ None => *none = Some(AgentHandle::start(seat, self.setup(), self.held())),
+            none @ None => {
+                *none = Some(AgentHandle::start(&self.tasks, seat, self.setup(), self.held()));
+            }
         }
     }
 

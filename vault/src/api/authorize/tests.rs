@@ -27,6 +27,8 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
     let space = Space::watch(folder.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
+        task_data_bytes: 1 << 30,
+        starts_tasks: true,
         confiner: crate::runner::Confiner::default(),
         network_pool: crate::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: folder.path().to_owned(),
@@ -36,6 +38,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         managers: Vec::new(),
         limits: Limits {
             memory_budget: 1 << 20,
+            prefix_share: 100,
             space,
             log,
             meters: Arc::default(),

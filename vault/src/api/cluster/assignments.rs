@@ -12,7 +12,7 @@ use proto::swarmkit::{self, AssignedValue, AssignmentChange, AssignmentsMessage}
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use vault_core::assignment::{Assignment, Assignments, ValueKey, values};
-use vault_core::command::TaskReport;
+use vault_core::command::{Action, TaskReport};
 use vault_core::id::{NodeId, ObjectId, TaskId};
 use vault_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
@@ -22,7 +22,7 @@ use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 use vault_core::template;
 use vault_core::versioned::Class;
 
-use super::engines;
+use super::engines::{self, templates};
 use super::task_message::{task_to, wire_id};
 use crate::agent::image_credentials;
 use crate::client::wire::port_from;
@@ -52,6 +52,7 @@ pub(in crate::api) async fn tell(
         goes_on: false,
         part: Vec::new(),
         bytes: 0,
+        filled: BTreeMap::new(),
     };
     let mut before = Arc::new(Assignments::new());
     loop {
@@ -114,6 +115,8 @@ struct Told {
     goes_on: bool,
     part: Vec<AssignmentChange>,
     bytes: usize,
+    /// The results of templates that an engine was given, for each task that is starting.
+    filled: BTreeMap<TaskId, Vec<(Class, String)>>,
 }
 
 /// A message to an engine is full with so much and one value more: old ones take 4 MiB.
@@ -132,37 +135,84 @@ impl Told {
     /// Says what differs.
     async fn change(
         &mut self,
-        manager: &Manager,
+        manager: &Arc<Manager>,
         before: &Assignments,
         now: &Assignments,
     ) -> Result<(), Gone> {
         let (had, needed) = (self.values(before), self.values(now));
         for key in needed.difference(&had) {
+            if self.engine.is_some() && templates::is_template(manager, *key) {
+                continue;
+            }
             // One that is gone meanwhile is missed by the task, in words.
             if let Some((value, bytes)) = open(manager, *key) {
                 self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
             }
         }
         for (id, task) in now {
-            if !before.get(id).is_some_and(|before| task.is_told_by(before)) {
-                let task = match self.engine {
-                    Some(node) => engines::task(*id, node, task, registry(manager, task)),
-                    None => task_to(*id, task),
-                };
-                let bytes = task.encoded_len();
-                self.add(AssignmentAction::Update, Item::Task(task), bytes).await?;
-            }
+            let task = match self.engine {
+                _ if before.get(id).is_some_and(|before| task.is_told_by(before)) => None,
+                Some(node) => self.for_engine(manager, (*id, node), task).await?,
+                None => Some(task_to(*id, task)),
+            };
+            let Some(task) = task else { continue };
+            let bytes = task.encoded_len();
+            self.add(AssignmentAction::Update, Item::Task(task), bytes).await?;
         }
         for id in before.keys().filter(|id| !now.contains_key(id)) {
             let task = swarmkit::Task { id: id.to_string(), ..Default::default() };
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
-        for key in had.difference(&needed) {
-            let value = AssignedValue { id: wire_id(*key), ..Default::default() };
-            self.add(AssignmentAction::Remove, value_item(key.class, value), 0).await?;
+        let is_starting =
+            |id: &TaskId| now.get(id).is_some_and(|task| task.reached < TaskState::Running);
+        let filled: Vec<_> =
+            self.filled.extract_if(.., |id, _| !is_starting(id)).flat_map(|(_, ids)| ids).collect();
+        for (class, id) in
+            had.difference(&needed).map(|key| (key.class, wire_id(*key))).chain(filled)
+        {
+            let value = AssignedValue { id, ..Default::default() };
+            self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
         let is_said = self.part.is_empty() && !self.goes_on;
         if is_said && self.is_begun { Ok(()) } else { self.send(false).await }
+    }
+
+    /// Describes a task to an engine, after the results of its templates. If those fail, a new task is rejected instead.
+    async fn for_engine(
+        &mut self,
+        manager: &Arc<Manager>,
+        (id, node): (TaskId, NodeId),
+        task: &Assignment,
+    ) -> Result<Option<swarmkit::Task>, Gone> {
+        let mut told = engines::task(id, node, task, registry(manager, task));
+        let Some(container) = told.spec.as_mut().and_then(|spec| spec.container.as_mut()) else {
+            return Ok(Some(told));
+        };
+        let filled = match templates::fill(manager, (id, node), task, container).await {
+            Ok(filled) => filled,
+            // The engine has the container already, and needs only its desired state.
+            Err(_) if task.reached > TaskState::Assigned => return Ok(Some(told)),
+            Err(error) => {
+                let (state, at) = (TaskState::Rejected, clock::now());
+                let status = TaskStatus { state, at, error, exit_code: None, container: None };
+                let report = TaskReport { task: id, status, held: None, seen: 0 };
+                manager.act(Action::ReportTasks(node, vec![report])).await.map_err(|_| Gone)?;
+                return Ok(None);
+            }
+        };
+        self.filled.insert(id, filled.keys().cloned().collect());
+        for ((class, id), value) in filled {
+            let (data, bytes) = (value.content.expose().to_vec(), value.content.len());
+            let meta = Some(swarmkit::Meta { created_at: Some(time_of(value.created_at.nanos())) });
+            let spec = Some(swarmkit::ValueSpec { data, templating: None });
+            self.add(
+                AssignmentAction::Update,
+                value_item(class, AssignedValue { id, meta, spec }),
+                bytes,
+            )
+            .await?;
+        }
+        Ok(Some(told))
     }
 
     async fn add(

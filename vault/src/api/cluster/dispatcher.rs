@@ -213,7 +213,7 @@ impl Dispatcher for Daemon {
         let assigned = manager.assigned(id, session).map_err(|error| of_session(&error))?;
         let (messages, told) = mpsc::channel(1);
         let telling = assignments::tell(Arc::clone(&manager), id, assigned, messages);
-        let telling = tokio::spawn(telling);
+        let telling = self.aside.spawn(telling);
         manager.sessions().telling(id, session, telling.abort_handle());
         Ok(Response::new(Box::pin(ReceiverStream::new(told))))
     }

@@ -1,6 +1,7 @@
 //! Tasks in the words of a stock Docker Engine, which knows nothing of ours.
 
 mod container;
+pub(super) mod templates;
 
 use proto::swarmkit;
 use vault_core::assignment::Assignment;

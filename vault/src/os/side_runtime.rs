@@ -1,7 +1,7 @@
-//! Threads beside those of the runtime, for what many nodes may ask for at one moment.
+//! Runtimes beside the one that serves Raft and root, for work that nodes, callers and tasks cause.
 //!
-//! A runtime's queue is served in order, and on a small machine it has one thread. A thousand nodes that renew at once stand in
-//! a queue of their own here; the kernel shares the cores out between both.
+//! A runtime's queue is served in order, and on a small machine it has one thread. Work that
+//! stands in a queue of its own cannot delay a heartbeat: the kernel shares out the cores.
 
 use std::num::NonZero;
 use std::thread::available_parallelism;
@@ -14,34 +14,38 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::simulation;
 
-/// Where cores are short, these threads get a quarter of what others get: enough to let nodes in, and not felt.
-const NICE: i32 = 5;
+/// Where cores are short, threads with this niceness get a third of what others get.
+pub(crate) const NICE: i32 = 5;
 /// How long a stop waits for a thread that is in a blocking call.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Ends with what runs there.
-pub(crate) struct LowPriorityRuntime(Mutex<Option<Runtime>>);
+pub(crate) struct SideRuntime(Mutex<Option<Runtime>>);
 
-impl LowPriorityRuntime {
+impl SideRuntime {
+    /// Returns how many threads each of them has.
+    pub(crate) fn threads() -> usize {
+        available_parallelism().map_or(1, NonZero::get).div_ceil(2)
+    }
+
     /// Without threads of its own, and in a simulation, work goes where all other work is.
-    pub(crate) fn start() -> Self {
+    pub(crate) fn start(name: &'static str, nice: i32) -> Self {
         if simulation::simulation().is_some() {
             return Self(Mutex::new(None));
         }
-        let cores = available_parallelism().map_or(1, NonZero::get);
         let runtime = Builder::new_multi_thread()
-            .worker_threads(cores.div_ceil(2))
-            .thread_name("cofferd-nodes")
-            .on_thread_start(|| {
+            .worker_threads(Self::threads())
+            .thread_name(name)
+            .on_thread_start(move || {
                 // Where that is forbidden, cores are shared out evenly.
                 if let Ok(usual) = getpriority_process(None) {
-                    setpriority_process(None, usual + NICE).ok();
+                    setpriority_process(None, usual + nice).ok();
                 }
             })
             .enable_all()
             .build();
         let runtime = runtime.inspect_err(|error| {
-            tracing::warn!(%error, "nodes have no thread of their own: many of them are felt by others");
+            tracing::warn!(%error, name, "cannot start a thread: its work will share those of Raft");
         });
         Self(Mutex::new(runtime.ok()))
     }
@@ -69,7 +73,7 @@ impl LowPriorityRuntime {
     }
 }
 
-impl Drop for LowPriorityRuntime {
+impl Drop for SideRuntime {
     fn drop(&mut self) {
         // This may be in a task, which must not wait.
         if let Some(runtime) = self.0.get_mut().take() {
@@ -84,7 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_aside_is_done_by_other_threads_that_give_way() {
-        let aside = LowPriorityRuntime::start();
+        let aside = SideRuntime::start("cofferd-nodes", NICE);
         let find = || {
             let thread = std::thread::current().name().map(str::to_owned);
             (thread, getpriority_process(None).unwrap())

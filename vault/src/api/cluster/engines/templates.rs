@@ -1,0 +1,142 @@
+//! Fills in the templates of a stock engine's task on the manager.
+//!
+//! The engine would run them without any bound. So it gets only their results: secrets and configs
+//! as plain values of this one task, and texts in a form that its own template pass leaves as it is.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proto::swarmkit::{ContainerSpec, ValueReference};
+use vault_core::assignment::{Assignment, ValueKey};
+use vault_core::id::{NodeId, TaskId};
+use vault_core::task::TaskState;
+use vault_core::versioned::Class;
+
+use crate::agent::filling::{FillError, Filler, Here, Part, Recipient};
+use crate::agent::{Value, Values};
+use crate::api::cluster::task_message::wire_id;
+use crate::manager::Manager;
+use crate::os::error_chain::chain;
+
+/// The results of a task's templated secrets and configs, by their class and ID.
+pub(in crate::api) type Filled = BTreeMap<(Class, String), Value>;
+
+/// Returns whether a value is a template, which an engine must not get as it is.
+pub(in crate::api) fn is_template(manager: &Manager, key: ValueKey) -> bool {
+    manager.consensus().with_state(|state| {
+        state.of_class(key.class).get(key.object).is_some_and(|object| object.is_template)
+    })
+}
+
+/// Replaces the templates in a task's container. After a failure, the container has no texts that could be templates.
+pub(in crate::api) async fn fill(
+    manager: &Arc<Manager>,
+    (id, node): (TaskId, NodeId),
+    task: &Assignment,
+    container: &mut ContainerSpec,
+) -> Result<Filled, String> {
+    let templates: Vec<_> = task.files().filter(|key| is_template(manager, *key)).collect();
+    for key in &templates {
+        let references =
+            if key.class.is_secret() { &mut container.secrets } else { &mut container.configs };
+        let is_it = |reference: &&mut ValueReference| reference.id == wire_id(*key);
+        references.iter_mut().filter(is_it).for_each(|reference| reference.id = own_id(*key, id));
+    }
+    let originals: Vec<String> = texts(container).map(|(text, _)| text.clone()).collect();
+    let is_variable: Vec<bool> = texts(container).map(|(_, is_variable)| is_variable).collect();
+    let needs_values = !templates.is_empty() && task.reached < TaskState::Running;
+    if !needs_values && !originals.iter().any(|text| text.contains("{{")) {
+        return Ok(Filled::new());
+    }
+    texts(container).for_each(|(text, _)| text.clear());
+    let recipient = recipient(manager, (id, node), task).ok_or("its node or service is gone")?;
+    let (values, task) = (open(manager, task.files().filter(|_| needs_values))?, task.clone());
+    let filled = recipient.fill(move |filler| {
+        let texts = originals
+            .iter()
+            .zip(&is_variable)
+            .map(|(text, is_variable)| literal(filler, text, *is_variable));
+        Ok::<_, FillError>((
+            texts.collect::<Result<Vec<_>, _>>()?,
+            fill_values(filler, (id, &task), &values)?,
+        ))
+    });
+    let (literals, filled) = filled.await.map_err(|error| chain(&error))?;
+    texts(container).zip(literals).for_each(|((text, _), literal)| *text = literal);
+    Ok(filled)
+}
+
+fn own_id(key: ValueKey, task: TaskId) -> String {
+    format!("{}.{task}", wire_id(key))
+}
+
+/// Returns every text that an engine treats as a template, and whether it is `NAME=VALUE`.
+fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bool)> {
+    let mounts = container.mounts.iter_mut().flat_map(|mount| {
+        let options = mount.volume_options.iter_mut().flat_map(|volume| {
+            let of_driver =
+                volume.driver_config.iter_mut().flat_map(|one| one.options.values_mut());
+            volume.labels.values_mut().chain(of_driver)
+        });
+        [&mut mount.source, &mut mount.target].into_iter().chain(options)
+    });
+    let plain = mounts.chain([&mut container.hostname]).map(|text| (text, false));
+    plain.chain(container.env.iter_mut().map(|entry| (entry, true)))
+}
+
+/// Fills in a text, and quotes whatever in the result would begin an action.
+fn literal(filler: &Filler<'_>, text: &str, is_variable: bool) -> Result<String, FillError> {
+    let name_end = text.find('=').filter(|_| is_variable).map_or(0, |at| at + 1);
+    let (name, template) = text.split_at(name_end);
+    Ok(format!("{name}{}", filler.text(template)?.replace("{{", r#"{{"{{"}}"#)))
+}
+
+fn recipient(
+    manager: &Manager,
+    (id, node): (TaskId, NodeId),
+    task: &Assignment,
+) -> Option<Recipient> {
+    manager.consensus().with_state(|state| {
+        let node = state.node(node)?;
+        Some(Recipient {
+            task: id,
+            spec: task.spec.clone()?,
+            facts: task.facts.clone(),
+            here: Here { node_id: node.id.to_string(), hostname: node.hostname.clone() },
+            platform: Some((node.machine.os.clone(), node.machine.architecture.clone())),
+        })
+    })
+}
+
+fn open(
+    manager: &Arc<Manager>,
+    keys: impl Iterator<Item = ValueKey>,
+) -> Result<BTreeMap<ValueKey, Value>, String> {
+    let (sealed, mut values) = (Values::Sealed(Arc::clone(manager)), BTreeMap::new());
+    for key in keys {
+        if !values.contains_key(&key) {
+            values
+                .extend(sealed.get(key).map_err(|error| chain(&error))?.map(|value| (key, value)));
+        }
+    }
+    Ok(values)
+}
+
+fn fill_values(
+    filler: &Filler<'_>,
+    (id, task): (TaskId, &Assignment),
+    values: &BTreeMap<ValueKey, Value>,
+) -> Result<Filled, FillError> {
+    let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
+    let parts = grants.filter_map(|(position, (grant, version))| {
+        let key = ValueKey { class: grant.class, object: grant.object, version: (*version)? };
+        let value = values.get(&key).filter(|_| grant.is_file())?;
+        Some(Part { position, grant, version: key.version, value })
+    });
+    let parts: Vec<_> = parts.collect();
+    let templates = values.iter().filter(|(_, value)| value.is_template);
+    let fill = |(key, value): (&ValueKey, _)| {
+        Ok(((key.class, own_id(*key, id)), filler.value(key.class, value, &parts)?.value))
+    };
+    templates.map(fill).collect()
+}
