@@ -84,6 +84,7 @@ fn config(node: usize) -> Config {
     let log = log::Options { segment_bytes: 96 << 10, batch_bytes: 32 << 10, keep_bytes: 16 << 10 };
     let limits = Limits {
         memory_budget: 64 << 20,
+        prefix_share: 100,
         space: Space::watch(PathBuf::from("/")).expect("the root directory exists"),
         log,
         meters: Arc::default(),
@@ -91,6 +92,8 @@ fn config(node: usize) -> Config {
     };
     let addr = stage().addr(node);
     Config {
+        task_data_bytes: 1 << 30,
+        starts_tasks: true,
         confiner: vault::runner::Confiner::default(),
         network_pool: vault::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: PathBuf::from("/nowhere"),

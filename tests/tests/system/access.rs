@@ -9,3 +9,4 @@ mod people;
 mod pipelines;
 mod policy;
 mod story;
+mod tenants;

@@ -4,7 +4,7 @@
 mod audit;
 mod certificates;
 mod copied_disks;
-mod doors;
+pub(crate) mod doors;
 mod entries;
 mod fire;
 mod frames;

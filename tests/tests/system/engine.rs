@@ -131,7 +131,8 @@ fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
     cluster::wait_listed(&node, &id, "Ready");
     node.secret("pw", b"one");
     node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").said();
-    node.coffer_reading(&["config", "create", "plain", "-"], b"plain").said();
+    let template = ["config", "create", "--template-driver", "golang", "plain", "-"];
+    node.coffer_reading(&template, b"{{if secret `pw`}}plain{{end}}").said();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
     let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
@@ -149,10 +150,19 @@ fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
     let holders = node.coffer(&["secret", "versions", "pw"]).said();
     assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
     // What it says of an end is shown as for any other task.
-    let once = ["service", "create", "-d", "--restart-condition", "none", "--name", "code"];
-    node.coffer(&[&once[..], &[image, "sh", "-c", "echo last words; exit 3"]].concat()).said();
+    let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
+    node.coffer(&[&once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
+        .said();
     wait_until("it failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
+    // The engine runs no template: neither a tenant's, nor one that a tenant's gives.
+    let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
+    node.coffer(&[&once[..], &quoted].concat()).said();
+    node.logs_with("quoted", "{{.Task.ID}}");
+    let bomb = "A={{$a := `0123456789`}}{{range 30}}{{$a = print $a $a}}{{end}}";
+    node.coffer(&[&once[..], &["bomb", "-e", bomb, image, "true"]].concat()).said();
+    wait_until("the manager rejects it", || states(&node, "bomb").contains("MiB of work"));
+    node.coffer(&["service", "rm", "quoted", "bomb"]).said();
     // It takes a terminal and a log driver, and says which container a task has.
     let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
     node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())

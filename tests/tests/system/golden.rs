@@ -68,6 +68,7 @@ fn a_state_directory_of_format_1_is_read_whole() {
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits {
             memory_budget: u64::MAX,
+            prefix_share: 100,
             space,
             log,
             meters: Arc::default(),

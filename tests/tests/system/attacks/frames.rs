@@ -105,8 +105,10 @@ fn all_sound(daemons: &[Daemon]) {
 
 /// Once it is asked rightly, it waits for whatever comes.
 const STANDS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
+/// A valid request is answered at once, and the call then stays open by design.
+const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
-/// Whatever a message is made of, each call on the node port is answered in time; what does not read is refused.
+/// Whatever a message is made of, each call on the node port ends in time; what does not read is refused.
 // Case 52.
 #[test]
 fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
@@ -138,7 +140,11 @@ fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
             if *path == STANDS && !is_broken {
                 continue;
             }
-            let answer = impostor.first_answer(&nodes[0], path, message.clone());
+            let answer = if *path == SESSION && !is_broken {
+                impostor.first_answer(&nodes[0], path, message.clone())
+            } else {
+                impostor.send(&nodes[0], path, vec![message.clone()])
+            };
             // What nobody knows is passed over, and so is what stands in a field that a call does not have.
             let code = answer.map_or_else(|status| status.code(), |_| Code::Ok);
             assert_ne!(code, Code::DeadlineExceeded, "{path}, {what}");

@@ -111,6 +111,7 @@ fn limits(scratch: &Scratch) -> Limits {
     let log = log::Options { segment_bytes: 4 << 20, ..log::Options::default() };
     Limits {
         memory_budget: 1 << 30,
+        prefix_share: 100,
         space,
         log,
         meters: Arc::default(),

@@ -245,6 +245,10 @@ fn an_image_of_a_private_registry_is_fetched_with_a_secret() {
     assert!(why.contains("cannot fetch image") && !why.contains("password"), "{why}");
     create("friend", &["--registry-secret", "ghcr"]);
     node.logs_with("friend", "it runs");
+    create("thief", &[]);
+    wait_until("the cached image is refused", || {
+        states(&node, "thief").contains("a private image needs")
+    });
     // No task reads it, and it stays as long as a service names it.
     assert!(!node.coffer(&["secret", "versions", "ghcr"]).said().contains("friend"));
     assert_ne!(node.coffer(&["secret", "rm", "ghcr"]).code, Some(0));

@@ -1,0 +1,195 @@
+//! A caller with rights over one prefix cannot take a manager or a node from the others.
+
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::process::Stdio;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use tests::{Node, cluster, wait_until};
+
+use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
+use crate::attacks::doors::kib;
+
+const MIB: usize = 1 << 20;
+
+fn developer(name: &'static str, node: &Node, prefix: &str) -> Person {
+    Person::new(name).invited(node, &format!("--role developer --names {prefix}-*"))
+}
+
+/// Returns a node that serves people, with one more setting.
+fn node_with(variable: &str, value: usize) -> Option<Node> {
+    let [node] = serving_nodes()?;
+    let settings = [("COFFERD_API_ADDR", api_addr(&node)), (variable, value.to_string())];
+    Some(node.with_environment(settings.map(|(name, value)| (name.to_owned(), value)).into()))
+}
+
+fn errors(node: &Node, service: &str) -> String {
+    node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service]).stdout
+}
+
+/// Creates services whose specifications have about a megabyte each.
+fn create_large_services(person: &Person, count: usize) {
+    for number in 0..count {
+        let line = format!("service create -d --name shop-{number} --restart-condition none");
+        let mut create = person.coffer_command(&line);
+        for variable in 0..9 {
+            create.args(["-e", &format!("V{variable}={}", "x".repeat(100_000))]);
+        }
+        tests::Run::of(create.args(["--", "true"]), b"").succeeded();
+    }
+}
+
+#[test]
+fn expensive_templates_stop_neither_root_nor_another_team() {
+    let Some(nodes) = serving_nodes::<3>() else { return };
+    let _daemons = cluster::form(&nodes);
+    let node = &nodes[0];
+    let (mallory, alice) = (developer("mallory", node, "shop"), developer("alice", node, "bank"));
+    let name = "n".repeat(200_000);
+    let bomb = format!("{{{{${name} := 1}}}}{{{{range 999999}}}}{{{{$_ := ${name}}}}}{{{{end}}}}");
+    mallory
+        .coffer_reading("config create --template-driver golang shop-bomb -", bomb.as_bytes())
+        .succeeded();
+    mallory
+        .coffer("service create -d --name shop-bomb --replicas 30 --config shop-bomb -- true")
+        .succeeded();
+    alice
+        .coffer("service create -d --name bank-web -e NAME={{.Service.Name}} -- printenv NAME")
+        .succeeded();
+    node.logs_with("bank-web", "bank-web");
+    wait_until("the template is refused", || errors(node, "shop-bomb").contains("MiB of work"));
+    as_root(node, "service rm shop-bomb bank-web");
+}
+
+#[test]
+fn a_daemon_can_start_without_its_tasks() {
+    let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
+    let daemon = node.start_cluster();
+    as_root(&node, "service create -d --name web -- sleep 1000");
+    wait_until("the task says why", || errors(&node, "web").contains("started with --no-tasks"));
+    daemon.end();
+}
+
+#[test]
+fn files_count_against_the_nodes_budget_and_leave_room_for_other_teams() {
+    let Some(node) = node_with("COFFERD_TASKS_MEMORY", 256 * MIB) else { return };
+    let daemon = node.start_cluster();
+    let mallory = developer("mallory", &node, "shop");
+    mallory.coffer_reading("config create shop-big -", &vec![b'x'; 1_000_000]).succeeded();
+    let grants = (0..300).map(|name| format!("--config source=shop-big,target=f{name}"));
+    let grants = grants.collect::<Vec<_>>().join(" ");
+    let create =
+        format!("service create -d --name shop-big --isolation memory {grants} -- sleep 1000");
+    mallory.coffer(&create).succeeded();
+    wait_until("it is rejected", || errors(&node, "shop-big").contains("--task-data-memory"));
+    node.secret("pw", b"works");
+    node.service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
+    node.logs_with("bank-web", "works");
+    daemon.end();
+}
+
+#[test]
+fn a_prefix_gets_a_quarter_of_the_memory_and_of_the_tasks() {
+    let Some(node) = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB) else { return };
+    let daemon = node.start_cluster();
+    let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
+    let create = |who: &Person, name: &str| {
+        who.coffer_reading(&format!("config create {name} -"), &vec![b'x'; 900_000])
+    };
+    create(&mallory, "shop-1").succeeded();
+    create(&mallory, "shop-2").succeeded();
+    refused(create(&mallory, "shop-3"), "raise --prefix-share");
+    create(&alice, "bank-1").succeeded();
+    let many = "--replicas 10000 --constraint node.hostname==none -- true";
+    mallory.coffer(&format!("service create -d --name shop-a {many}")).succeeded();
+    refused(
+        mallory.coffer(&format!("service create -d --name shop-b {many}")),
+        "its share is 12500",
+    );
+    daemon.end();
+}
+
+#[test]
+fn dockers_lists_of_large_services_do_not_fill_a_manager() {
+    let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
+    let Some(_) = tests::engine::docker() else { return };
+    let daemon = node.start_cluster();
+    let mallory = developer("mallory", &node, "shop");
+    create_large_services(&mallory, 12);
+    let before = kib(&daemon, "VmHWM");
+    thread::scope(|scope| {
+        for _ in 0..16 {
+            // Some may be refused, after they have waited for the others.
+            scope.spawn(|| mallory.docker("service ps -q shop-11", b""));
+        }
+    });
+    let grown = (kib(&daemon, "VmHWM") - before) >> 10;
+    assert!(grown < 128, "{grown} MiB");
+    // The last service's template is past what a list keeps, and is fetched again.
+    let mut socket = UnixStream::connect(node.socket()).unwrap();
+    socket.write_all(b"GET /tasks HTTP/1.0\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).unwrap();
+    let tasks: Vec<Value> = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let variables = |task: &Value| task["Spec"]["ContainerSpec"]["Env"].as_array().map(Vec::len);
+    assert!(tasks.len() >= 12 && tasks.iter().all(|task| variables(task) == Some(9)));
+    daemon.end();
+}
+
+#[test]
+fn a_removed_task_loses_its_secrets_whatever_its_stop_period() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let stop = node.scratch().name().to_owned();
+    let script = "trap '' TERM; echo ready; while cat /run/secrets/pw >/dev/null && test -s /run/secrets/pw; do sleep 0.2; done";
+    for (name, isolation) in [("removed", "shared"), ("updated", "memory")] {
+        node.secret(name, b"value");
+        let create = format!(
+            "service create -d --name {name} --isolation {isolation} --secret source={name},target=pw --stop-grace-period 168h -- sh -c"
+        );
+        node.coffer(&[&words(&create)[..], &[&format!("{script} # {name}-{stop}")]].concat())
+            .said();
+        node.logs_with(name, "ready");
+    }
+    let tasks = ["removed", "updated"]
+        .map(|name| tests::processes::first_with_argument(&format!("{name}-{stop}")).unwrap());
+    as_root(&node, "service rm removed");
+    as_root(&node, "service update -d --secret-rm updated updated");
+    as_root(&node, "secret rm updated");
+    wait_until("both tasks cannot read any more, and end", || {
+        !tasks.iter().any(|task| task.lives())
+    });
+    daemon.end();
+}
+
+#[test]
+fn a_manager_without_a_majority_ends_streams_to_other_machines() {
+    let Some(nodes) = serving_nodes::<2>() else { return };
+    let mut daemons = cluster::form(&nodes);
+    let alice = developer("alice", &nodes[0], "bank");
+    nodes[0].service("bank-web", &[], "while sleep 0.2; do echo line; done");
+    let mut follow = alice.coffer_command("service logs -f bank-web");
+    let mut follow =
+        Background(follow.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let mut lines = follow.0.stdout.take().unwrap();
+    lines.read_exact(&mut [0]).unwrap();
+    daemons.pop().unwrap().kill();
+    let cut_at = Instant::now();
+    wait_until("the stream ends", || follow.0.try_wait().unwrap().is_some());
+    assert!(cut_at.elapsed() < Duration::from_secs(30), "{:?}", cut_at.elapsed());
+}
+
+#[test]
+fn a_secret_that_is_named_many_times_is_audited_once() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("pw", b"value");
+    let variables: Vec<_> = (0..50).map(|number| format!("--secret V{number}=pw")).collect();
+    as_root(&node, &format!("exec {} -- echo done", variables.join(" ")));
+    let records = || node.coffer(&["audit", "--call", "Secrets/Read"]).stdout;
+    wait_until("the read is recorded", || records().contains("pw@1"));
+    assert_eq!(records().matches("pw@1").count(), 1);
+    daemon.end();
+}
