@@ -206,7 +206,7 @@ impl Inner {
 
 impl Volumes {
     /// Takes over the volumes that an earlier daemon left. Units of systemd can read at once, and
-    /// Docker after [`Self::serve_docker`].
+    /// Docker once the driver is served.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
         let (folder, ledger_path) = (directories.run.join(FOLDER), directories.run.join(LEDGER));
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
