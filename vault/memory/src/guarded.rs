@@ -1,8 +1,12 @@
 //! Bytes of a secret in pages of their own: locked in memory, left out of dumps, wiped in forks,
 //! between two pages that nothing may touch.
 //!
+//! The kernel allows a process about 65,000 mappings, and each value takes two. So once there are
+//! very many, further values share their pages.
+//!
 //! It does not hide them from root or from this process.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +16,15 @@ use crate::allocator::wipe;
 
 /// How many pages are kept for other values.
 const SPARES_MAX: usize = 32;
+
+/// Beyond this number of mapped areas, values get slots in shared ones.
+const OWN_PAGES_MAX: u64 = 8_192;
+/// The sizes of slots are the powers of two between these.
+const SLOT_BYTES_LEAST: usize = 64;
+const SLOT_BYTES_MAX: usize = 1 << 20;
+
+/// The sets of pages that exist.
+static PAGES: AtomicU64 = AtomicU64::new(0);
 
 /// Bytes held by guarded pages that the kernel refused to lock.
 static UNLOCKED_BYTES: AtomicU64 = AtomicU64::new(0);
@@ -33,27 +46,77 @@ pub struct GuardError {
 /// Secret bytes in guarded pages. No `Debug`, `Clone` or comparison, on purpose.
 pub struct Guarded {
     /// There until the value is dropped.
-    pages: Option<Pages>,
+    room: Option<Room>,
     len: usize,
+}
+
+/// Zeroed memory for one value.
+enum Room {
+    Own(Pages),
+    Shared(Slot),
+}
+
+/// A part of pages that are never unmapped.
+struct Slot {
+    pages: &'static Pages,
+    offset: usize,
+}
+
+impl Room {
+    fn take(len: usize) -> io::Result<Self> {
+        if PAGES.load(Ordering::Relaxed) < OWN_PAGES_MAX || len > SLOT_BYTES_MAX {
+            return Pages::take(len).map(Self::Own);
+        }
+        let size = slot_bytes(len);
+        let mut all = free_slots();
+        let free = all.entry(size).or_default();
+        if free.is_empty() {
+            let pages: &Pages = Box::leak(Box::new(Pages::take(SLOT_BYTES_MAX.max(4 * size))?));
+            free.extend((0..pages.body()).step_by(size).map(|offset| Slot { pages, offset }));
+        }
+        free.pop().map(Self::Shared).ok_or_else(|| io::ErrorKind::OutOfMemory.into())
+    }
+
+    fn pages(&self) -> &Pages {
+        match self {
+            Self::Own(pages) => pages,
+            Self::Shared(slot) => slot.pages,
+        }
+    }
+
+    fn bytes(&self) -> *mut u8 {
+        let offset = if let Self::Shared(slot) = self { slot.offset } else { 0 };
+        self.pages().bytes.as_ptr().wrapping_add(offset)
+    }
+}
+
+fn slot_bytes(len: usize) -> usize {
+    len.max(SLOT_BYTES_LEAST).next_power_of_two()
+}
+
+/// The unused slots, by their size. They hold zeros.
+fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
+    static FREE: Mutex<BTreeMap<usize, Vec<Slot>>> = Mutex::new(BTreeMap::new());
+    FREE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Guarded {
     /// Makes `len` zero bytes and lets `fill` write the secret in place.
     pub fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
-        let pages = Pages::take(len).map_err(|source| GuardError { len, source })?;
-        let bytes = pages.bytes;
+        let room = Room::take(len).map_err(|source| GuardError { len, source })?;
+        let bytes = room.bytes();
         // Made first: if `fill` panics, what it wrote until then is wiped, too.
-        let guarded = Self { pages: Some(pages), len };
-        // SAFETY: the body has `len` bytes or more, readable, writable and zero, and is ours alone.
-        fill(unsafe { std::slice::from_raw_parts_mut(bytes.as_ptr(), len) });
+        let guarded = Self { room: Some(room), len };
+        // SAFETY: the room has `len` bytes or more, readable, writable and zero, and is ours alone.
+        fill(unsafe { std::slice::from_raw_parts_mut(bytes, len) });
         Ok(guarded)
     }
 
     /// The secret bytes.
     pub fn expose(&self) -> &[u8] {
-        let Some(pages) = &self.pages else { return &[] };
+        let Some(room) = &self.room else { return &[] };
         // SAFETY: `len` bytes were made readable by `filled` and live as long as `self`.
-        unsafe { std::slice::from_raw_parts(pages.bytes.as_ptr(), self.len) }
+        unsafe { std::slice::from_raw_parts(room.bytes(), self.len) }
     }
 
     /// How many bytes.
@@ -68,16 +131,19 @@ impl Guarded {
 
     /// False where the kernel refused to lock the pages.
     pub fn is_locked(&self) -> bool {
-        self.pages.as_ref().is_some_and(|pages| pages.locked)
+        self.room.as_ref().is_some_and(|room| room.pages().locked)
     }
 }
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let Some(pages) = self.pages.take() else { return };
+        let Some(room) = self.room.take() else { return };
         // SAFETY: `len` bytes from `bytes` are ours and writable; no others were ever written.
-        unsafe { wipe(pages.bytes.as_ptr(), self.len) };
-        pages.give_back();
+        unsafe { wipe(room.bytes(), self.len) };
+        match room {
+            Room::Own(pages) => pages.give_back(),
+            Room::Shared(slot) => free_slots().entry(slot_bytes(self.len)).or_default().push(slot),
+        }
     }
 }
 
@@ -93,7 +159,7 @@ struct Pages {
     counted: bool,
 }
 
-// SAFETY: the pages belong to this value alone, and are only read after a `Guarded` is made of it.
+// SAFETY: the pages, or each of their slots, belong to one `Guarded`, and are only read once it is made.
 unsafe impl Send for Pages {}
 // SAFETY: as above; `expose` gives shared reads only.
 unsafe impl Sync for Pages {}
@@ -115,6 +181,7 @@ impl Pages {
         let bytes = unsafe { map.add(page) };
         // From here on a failure unmaps through `drop`.
         let mut pages = Self { map, map_len, bytes, locked: false, counted: false };
+        PAGES.fetch_add(1, Ordering::Relaxed);
         pages.open()?;
         Ok(pages)
     }
@@ -167,6 +234,7 @@ impl Pages {
 
 impl Drop for Pages {
     fn drop(&mut self) {
+        PAGES.fetch_sub(1, Ordering::Relaxed);
         if self.counted {
             UNLOCKED_BYTES.fetch_sub(as_u64(self.body()), Ordering::Relaxed);
         }
