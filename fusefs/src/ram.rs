@@ -7,20 +7,24 @@ use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::fd::AsRawFd as _;
 use std::os::fd::BorrowedFd;
 use std::os::fd::OwnedFd;
+use std::sync::LazyLock;
 use std::time::Duration;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustix::fs::AtFlags;
 use rustix::fs::Dir;
+use rustix::fs::FileType;
 use rustix::fs::Gid;
 use rustix::fs::Mode;
 use rustix::fs::OFlags;
 use rustix::fs::Timespec;
 use rustix::fs::Timestamps;
 use rustix::fs::Uid;
+use rustix::fs::inotify;
 use rustix::io::Errno;
 use rustix::mount::FsMountFlags;
 use rustix::mount::FsOpenFlags;
@@ -29,6 +33,7 @@ use crate::mount;
 use crate::mount::HARMLESS;
 use crate::tree::File;
 use crate::tree::SET_DIRECTORY;
+use crate::tree::in_pages;
 
 /// The link that takes the place of [`SET_DIRECTORY`].
 const NEXT_SET: &str = "..next";
@@ -50,6 +55,8 @@ struct Revisions {
     former: VecDeque<(u64, Instant)>,
     /// The size of the largest revision so far.
     bytes_max: usize,
+    /// The size of all files that were still open when they were removed.
+    pinned_bytes: usize,
 }
 
 /// How long a revision stays after it was shown, and how many do at most.
@@ -77,7 +84,7 @@ impl RamFiles {
         let former = (shown.saturating_sub(2 * u64::try_from(FORMER_MAX).unwrap_or(0))..shown)
             .map(|number| (number, Instant::now()))
             .collect();
-        let revisions = Mutex::new(Revisions { shown, former, bytes_max: 0 });
+        let revisions = Mutex::new(Revisions { shown, former, ..Revisions::default() });
         let resumed = Self { root, revisions };
         // Neither need be there.
         rustix::fs::unlinkat(&resumed.root, NEXT_SET, AtFlags::empty()).ok();
@@ -111,15 +118,22 @@ impl RamFiles {
         let before = std::mem::replace(&mut revisions.shown, next);
         revisions.former.push_back((before, Instant::now()));
         let is_over = |(_, until): &(u64, Instant)| until.elapsed() > FORMER_STAYS;
-        let bytes = files.iter().map(|file| file.content.len()).sum();
+        let bytes = files.iter().map(|file| in_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
         let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
         while revisions.former.len() > most || revisions.former.front().is_some_and(is_over) {
             let gone = revisions.former.pop_front();
             // One that is not there takes no room.
-            gone.and_then(|(number, _)| self.remove(number).ok());
+            revisions.pinned_bytes +=
+                gone.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
         }
         self.link(files)
+    }
+
+    /// Returns the most memory that revisions from before the previous one can take now.
+    pub fn old_bytes(&self) -> usize {
+        let revisions = self.revisions.lock();
+        revisions.former.len().saturating_sub(1) * revisions.bytes_max + revisions.pinned_bytes
     }
 
     /// Whether it shows no file.
@@ -178,7 +192,8 @@ impl RamFiles {
         truncate(self.root.as_fd(), &folder(number))
     }
 
-    fn remove(&self, number: u64) -> io::Result<()> {
+    /// Returns the size of the files that stay in memory, because somebody has them open.
+    fn remove(&self, number: u64) -> io::Result<usize> {
         remove(self.root.as_fd(), &folder(number))
     }
 }
@@ -192,29 +207,42 @@ fn open_directory(parent: BorrowedFd<'_>, name: &str) -> Result<OwnedFd, Errno> 
 fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match rustix::fs::openat(parent, name, flags | OFlags::NONBLOCK, Mode::empty()) {
-        Err(Errno::ISDIR) => for_each_in(parent, name, truncate),
+        Err(Errno::ISDIR) => for_each_in(parent, name, truncate).map(drop),
         // A reader has a lease on it, and could make this process wait for 45 seconds.
-        Err(Errno::WOULDBLOCK) => remove(parent, name),
+        Err(Errno::WOULDBLOCK) => remove(parent, name).map(drop),
         opened => Ok(opened.map(drop)?),
     }
 }
 
-/// Removes a file, or a directory with all that is in it.
-fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
-    match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
-        Err(Errno::ISDIR) => for_each_in(parent, name, remove)?,
-        removed => return Ok(removed?),
+/// Removes a file, or a directory with all that is in it. Returns the size of the files that stay
+/// in memory, because somebody has them open.
+fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<usize> {
+    // A ramfs keeps no count of its pages. But the kernel ends a watch when it frees the file.
+    static WATCHER: LazyLock<Option<OwnedFd>> =
+        LazyLock::new(|| inotify::init(inotify::CreateFlags::CLOEXEC).ok());
+    let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    if FileType::from_raw_mode(stat.st_mode).is_dir() {
+        let pinned = for_each_in(parent, name, remove)?.into_iter().sum();
+        rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?;
+        return Ok(pinned);
     }
-    Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+    let path = format!("/proc/self/fd/{}/{name}", parent.as_raw_fd());
+    let watch = WATCHER.as_ref().and_then(|watcher| {
+        Some((watcher, inotify::add_watch(watcher, path, inotify::WatchFlags::DELETE_SELF).ok()?))
+    });
+    let removed = rustix::fs::unlinkat(parent, name, AtFlags::empty());
+    let is_pinned = watch.is_some_and(|(watcher, id)| inotify::remove_watch(watcher, id).is_ok());
+    removed?;
+    Ok(if is_pinned { in_pages(stat.st_size.try_into().unwrap_or(0)) } else { 0 })
 }
 
-fn for_each_in(
+fn for_each_in<T>(
     parent: BorrowedFd<'_>,
     name: &str,
-    act: fn(BorrowedFd<'_>, &str) -> io::Result<()>,
-) -> io::Result<()> {
+    act: fn(BorrowedFd<'_>, &str) -> io::Result<T>,
+) -> io::Result<Vec<T>> {
     let directory = open_directory(parent, name)?;
-    names(directory.as_fd())?.iter().try_for_each(|name| act(directory.as_fd(), name))
+    names(directory.as_fd())?.iter().map(|name| act(directory.as_fd(), name)).collect()
 }
 
 fn folder(number: u64) -> String {
@@ -305,10 +333,20 @@ fn timespec(ns: i64) -> Timespec {
 mod tests {
     use super::*;
 
+    fn is_skipped() -> bool {
+        let is_root = rustix::process::geteuid().is_root();
+        if !is_root {
+            // Written directly, because the harness hides what a passing test prints.
+            let line = format!("SKIPPED: {}: needs root\n", std::thread::current().name().unwrap());
+            io::Write::write_all(&mut io::stderr(), line.as_bytes()).unwrap();
+        }
+        !is_root
+    }
+
     /// Takes the paths that Linux 5.10 needs, on any kernel.
     #[test]
     fn files_can_be_changed_after_their_mount_was_cloned_by_way_of_a_namespace() {
-        if !rustix::process::geteuid().is_root() {
+        if is_skipped() {
             return;
         }
         let files = RamFiles::publish(&[]).unwrap();
@@ -324,8 +362,8 @@ mod tests {
     }
 
     #[test]
-    fn of_large_revisions_only_the_last_two_are_kept() {
-        if !rustix::process::geteuid().is_root() {
+    fn of_large_revisions_only_the_last_two_are_kept_and_open_files_are_counted() {
+        if is_skipped() {
             return;
         }
         let content = vault_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
@@ -345,6 +383,12 @@ mod tests {
         let kept = RamFiles::publish(&files).unwrap();
         (0..3).for_each(|_| kept.replace(&files).unwrap());
         assert_eq!(kept.revisions.lock().former.len(), 1);
+        assert_eq!(kept.old_bytes(), 0);
+        let open =
+            |name, flags| rustix::fs::openat(&kept.root, name, flags, Mode::empty()).unwrap();
+        let _held = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
+        (0..3).for_each(|_| kept.replace(&files).unwrap());
+        assert_eq!(kept.old_bytes(), 2 * content.len());
     }
 
     #[test]

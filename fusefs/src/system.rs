@@ -252,6 +252,11 @@ impl FileSystem {
         self.tell(Some(id), |tree| tree.withdraw(id));
     }
 
+    /// Returns the memory of versions from before the previous one that a subtree keeps open.
+    pub fn old_bytes(&self, id: SubtreeId) -> usize {
+        self.gate.tree().old_bytes(id)
+    }
+
     /// A detached mount of one subtree alone, read-only, without set-uid bits, devices and programs,
     /// to be moved into the task's mount namespace. Each call gives another mount, but a file system
     /// that is [`Alone`] may give only one.

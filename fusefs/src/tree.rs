@@ -41,6 +41,11 @@ pub const SUBTREE_FILES_MAX: usize = 10_000;
 /// the largest secrets. They are in locked memory.
 const OLD_BYTES_MAX: u64 = 4 << 20;
 
+/// Returns the memory that a file of this size takes: whole pages, and one at least.
+pub(crate) fn in_pages(bytes: usize) -> usize {
+    bytes.max(1).next_multiple_of(4096)
+}
+
 /// The directory whose files are of one revision, for a set that must be read whole.
 pub(crate) const SET_DIRECTORY: &str = "..data";
 

@@ -23,6 +23,7 @@ use super::SUBTREE_FILES_MAX;
 use super::Standing;
 use super::Subtree;
 use super::Tree;
+use super::in_pages;
 use super::listing::Entry;
 use crate::name::FileName;
 use crate::name::SubtreeId;
@@ -297,20 +298,27 @@ impl Tree {
         }
     }
 
+    /// Returns the open leaves that were superseded before the last change: when, and their sizes.
+    fn old_leaves(&self, id: SubtreeId) -> impl Iterator<Item = (u64, Ino, u64)> {
+        let subtree = self.subtrees.get(&id);
+        let changes = subtree.map_or(0, |subtree| subtree.changes);
+        subtree.into_iter().flat_map(|subtree| &subtree.leaves).filter_map(move |ino| {
+            let leaf = self.leaves.get(ino)?;
+            match leaf.standing {
+                Standing::Superseded(_, at) if at < changes => Some((at, *ino, leaf.size())),
+                Standing::Superseded(..) | Standing::Current(_) | Standing::Revoked => None,
+            }
+        })
+    }
+
+    pub(crate) fn old_bytes(&self, id: SubtreeId) -> usize {
+        self.old_leaves(id).map(|(.., size)| in_pages(size.try_into().unwrap_or(0))).sum()
+    }
+
     /// Takes the oldest versions from open descriptors, until the others fit. What the last change superseded stays: somebody
     /// may be half through it.
     fn end_oldest(&mut self, id: SubtreeId, change: &mut Change) {
-        let Some(subtree) = self.subtrees.get(&id) else { return };
-        let old = subtree.leaves.iter().filter_map(|ino| {
-            let leaf = self.leaves.get(ino)?;
-            match leaf.standing {
-                Standing::Superseded(_, at) if at < subtree.changes => {
-                    Some((at, *ino, leaf.size()))
-                }
-                Standing::Superseded(..) | Standing::Current(_) | Standing::Revoked => None,
-            }
-        });
-        let mut newest_first: Vec<_> = old.collect();
+        let mut newest_first: Vec<_> = self.old_leaves(id).collect();
         newest_first.sort_unstable_by(|a, b| b.cmp(a));
         let mut bytes: u64 = 0;
         for (_, ino, size) in newest_first {

@@ -184,6 +184,7 @@ fn open_descriptors_keep_no_more_than_a_bound_of_old_versions() {
     }
     let is_readable = opened.iter().map(|ino| bytes(&tree, *ino).is_ok()).collect::<Vec<_>>();
     assert_eq!(is_readable, [false, false, true, true, true], "the newest, and two before it");
+    assert_eq!(tree.old_bytes(id(1)), 2 * half.len());
 }
 
 #[test]
