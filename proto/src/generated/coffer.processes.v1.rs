@@ -312,6 +312,8 @@ pub struct TaskFacts {
     >,
     #[prost(uint64, tag = "4")]
     pub slot: u64,
+    #[prost(string, tag = "5")]
+    pub team: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskFiles {

@@ -1800,6 +1800,8 @@ pub struct Service {
     /// The identity or built-in group that replaced `previous`. Absent for root.
     #[prost(string, optional, tag = "8")]
     pub changed_by: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "9")]
+    pub team: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// What tasks were, by the entry that brought it: of the specification only what is said of tasks.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1854,6 +1856,20 @@ pub struct Task {
     /// By which specification of its service it runs; 0 for the first.
     #[prost(uint64, tag = "13")]
     pub spec_index: u64,
+    #[prost(uint64, optional, tag = "14")]
+    pub stopping_since: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "15")]
+    pub claim: ::core::option::Option<Claim>,
+}
+/// What a container takes of its node for itself alone.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Claim {
+    #[prost(uint64, tag = "1")]
+    pub nano_cpus: u64,
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub ports: ::prost::alloc::vec::Vec<super::super::spec::v1::Port>,
 }
 /// An answer that is remembered. Refusals are kept as what they are about.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2085,7 +2101,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61, 62, 63"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2141,7 +2157,17 @@ pub mod snapshot_record {
         CanaryOutcome(super::CanaryOutcome),
         #[prost(message, tag = "63")]
         Volumes(super::NodeVolumes),
+        #[prost(message, tag = "64")]
+        CanaryAuthor(super::CanaryAuthor),
     }
+}
+/// Who started the canary that is running for an object.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanaryAuthor {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
 }
 /// A certificate that was issued.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

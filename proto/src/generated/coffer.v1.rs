@@ -5705,6 +5705,20 @@ pub struct RemoveServiceResponse {
     pub index: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KillTasksRequest {
+    /// The name or ID of a service, or the ID of one that was removed.
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KillTasksResponse {
+    #[prost(uint64, tag = "1")]
+    pub killed: u64,
+    /// The host names of stock Docker Engines with such tasks. Those cannot be told to kill them.
+    #[prost(string, repeated, tag = "2")]
+    pub engines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogsRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
@@ -11866,6 +11880,28 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Remove"));
             self.inner.unary(req, path, codec).await
         }
+        /// Kills the tasks of a service that were told to stop. The service may have been removed.
+        pub async fn kill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KillTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KillTasksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/coffer.v1.Services/Kill");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Kill"));
+            self.inner.unary(req, path, codec).await
+        }
         /// What the service's tasks wrote, oldest first. Ends when the kept output is sent, unless `follow`.
         pub async fn logs(
             &mut self,
@@ -11957,6 +11993,14 @@ pub mod services_server {
             request: tonic::Request<super::RemoveServiceRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RemoveServiceResponse>,
+            tonic::Status,
+        >;
+        /// Kills the tasks of a service that were told to stop. The service may have been removed.
+        async fn kill(
+            &self,
+            request: tonic::Request<super::KillTasksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KillTasksResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the Logs method.
@@ -12393,6 +12437,51 @@ pub mod services_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/coffer.v1.Services/Kill" => {
+                    #[allow(non_camel_case_types)]
+                    struct KillSvc<T: Services>(pub Arc<T>);
+                    impl<
+                        T: Services,
+                    > tonic::server::UnaryService<super::KillTasksRequest>
+                    for KillSvc<T> {
+                        type Response = super::KillTasksResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KillTasksRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Services>::kill(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KillSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

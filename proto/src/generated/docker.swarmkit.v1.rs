@@ -1299,6 +1299,9 @@ pub struct Task {
     pub coffer_versions: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "1002")]
     pub coffer_seen: u64,
+    /// The prefix whose share of the node the task takes.
+    #[prost(string, tag = "1003")]
+    pub coffer_team: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {

@@ -290,7 +290,8 @@ pub fn template(data: &[u8]) {
     let labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]);
     let labels = Labels::parse(labels).expect("they are labels");
     let service = ServiceId::from_entropy([1; 17]);
-    let facts = Facts { service, service_name: "web".to_owned(), labels, slot: 1 };
+    let facts =
+        Facts { service, service_name: "web".to_owned(), labels, slot: 1, team: String::new() };
     let subject = Subject {
         task: TaskId::from_entropy([2; 17]),
         facts: &facts,

@@ -40,6 +40,20 @@ impl Log {
         }
     }
 
+    /// Returns the name of the log that keeps a share of each caller's records once this one is full.
+    pub fn rescued_name(self) -> &'static str {
+        match self {
+            Self::Changes => "changes-rescued",
+            Self::Reads => "reads-rescued",
+            Self::Calls => "calls-rescued",
+        }
+    }
+
+    /// Returns the log whose rescued records have this name.
+    pub fn parse_rescued(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|log| log.rescued_name() == name)
+    }
+
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|log| log.name() == name)
     }

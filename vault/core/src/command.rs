@@ -233,8 +233,9 @@ impl Action {
             Self::CreateToken(new) => vec![new.id.object()],
             Self::RedeemTicket(redeem) => vec![redeem.service.object()],
             Self::RevokeToken(id) => vec![id.object()],
-            Self::ChangeTasks(_)
-            | Self::ReportTasks(..)
+            // Only a kill has a caller.
+            Self::ChangeTasks(changes) => changes.iter().filter_map(TaskChange::killed).collect(),
+            Self::ReportTasks(..)
             | Self::ReportVolumes(..)
             | Self::WantEpochAfter(_)
             | Self::UseEpoch(_)
@@ -253,6 +254,12 @@ impl Action {
             | Self::SetApiRoot(..)
             | Self::Root(_) => Vec::new(),
         }
+    }
+}
+
+impl TaskChange {
+    fn killed(&self) -> Option<ObjectId> {
+        if let Self::Desire(id, TaskState::KILL) = self { Some(id.object()) } else { None }
     }
 }
 

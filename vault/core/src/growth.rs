@@ -7,9 +7,9 @@ use crate::access::{Names, Need, Rights, Verb};
 use crate::command::{Action, Actor, NewObject, NewVersion};
 use crate::id::ServiceId;
 use crate::labels::Labels;
-use crate::limits::{SHARE_FOR_ROOT, TASKS_MAX};
+use crate::limits::{SHARE_FOR_ROOT, TASK_UNIT_BYTES, TASKS_MAX};
 use crate::name::{Folded, Named};
-use crate::service::ServiceSpec;
+use crate::service::{FailureAction, Service, ServiceSpec, Update};
 use crate::state::State;
 use crate::table::Table;
 use crate::time::Timestamp;
@@ -56,7 +56,7 @@ pub enum NoRoom {
     )]
     Memory { used: u64, budget: u64 },
     #[error(
-        "all services together would have {asked} tasks, at most {most} are run: scale services down, or remove some"
+        "all services together would have {asked} tasks, at most {most} are run (large ones count as several): scale services down, or remove some"
     )]
     Tasks { asked: u64, most: u64 },
     #[error(
@@ -64,7 +64,7 @@ pub enum NoRoom {
     )]
     MemoryShare { used: u64, share: u64 },
     #[error(
-        "the services of your prefix would have {asked} tasks, and its share is {share}: scale services down, or ask an operator to raise --prefix-share"
+        "the services of your prefix would have {asked} tasks, and its share is {share} (large ones count as several): scale services down, or ask an operator to raise --prefix-share"
     )]
     TaskShare { asked: u64, share: u64 },
 }
@@ -149,8 +149,15 @@ impl State {
     fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
         let known = known.and_then(|id| self.services().get(id.object()));
-        let before = known.map_or(0, |service| tasks_of(&service.spec, nodes));
-        let tasks = tasks_of(spec, nodes).saturating_sub(before);
+        let (before, own) =
+            (known.map_or(0, |one| tasks_of_service(one, nodes)), tasks_of(spec, nodes));
+        let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
+            let current = tasks_of(&known.spec, nodes);
+            // An update that changes nothing keeps the older way back.
+            let older = known.previous.as_deref().filter(|_| current == own);
+            current.max(older.map_or(0, |older| tasks_of(older, nodes)))
+        });
+        let tasks = own.max(back).saturating_sub(before);
         Growth { memory_bytes: spec.memory_bytes(), tasks }
     }
 
@@ -175,7 +182,7 @@ impl State {
         }
         if own.tasks > 0 {
             let nodes = self.nodes().count();
-            let wanted = self.services().iter().map(|service| tasks_of(&service.spec, nodes));
+            let wanted = self.services().iter().map(|service| tasks_of_service(service, nodes));
             let (asked, most) = (wanted.fold(all.tasks, u64::saturating_add), open(TASKS_MAX));
             if asked > most {
                 return Err(NoRoom::Tasks { asked, most });
@@ -218,9 +225,7 @@ impl State {
         if own.tasks == 0 && most <= share.memory_bytes {
             return Ok(());
         }
-        let all = self.policy().bindings().map(|binding| &binding.names);
-        let wider = all.filter(|names| !names.is_all() && names.covers(prefix.as_str()));
-        let team = wider.min_by_key(|names| names.prefix().len()).unwrap_or(prefix);
+        let team = self.team_of(prefix.as_str()).unwrap_or(prefix);
         let Growth { memory_bytes: used, tasks: asked } = self.usage_of(team).with(sum(team));
         if own.memory_bytes > 0 && used > share.memory_bytes {
             return Err(NoRoom::MemoryShare { used, share: share.memory_bytes });
@@ -231,13 +236,20 @@ impl State {
         Ok(())
     }
 
+    /// Returns the widest names of any binding that cover a name or a prefix, other than `*`.
+    pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
+        let all = self.policy().bindings().map(|binding| &binding.names);
+        let wider = all.filter(|names| !names.is_all() && names.covers(name));
+        wider.min_by_key(|names| names.prefix().len())
+    }
+
     fn usage_of(&self, names: &Names) -> Growth {
         let nodes = self.nodes().count();
         let values = named(self.secrets(), names).chain(named(self.configs(), names));
         let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
         let services = named(self.services(), names).map(|service| Growth {
             memory_bytes: service.memory_bytes(),
-            tasks: tasks_of(&service.spec, nodes),
+            tasks: tasks_of_service(service, nodes),
         });
         values.chain(services).fold(Growth::default(), Growth::with)
     }
@@ -248,9 +260,26 @@ fn named<'a, T: Named>(table: &'a Table<T>, names: &'a Names) -> impl Iterator<I
     from.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
 }
 
-/// How many tasks a service may come to: a global one has one on each node.
+fn rolls_back(spec: &ServiceSpec) -> bool {
+    spec.update.on_failure == FailureAction::Rollback
+}
+
+/// An automatic rollback asks nobody, so the room for it stays taken until the update is over.
+fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
+    let may_go_back =
+        rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::goes_on);
+    let back = service.previous.as_deref().filter(|_| may_go_back);
+    tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
+}
+
+/// Returns how many tasks a specification counts as. A global one has one on each node.
+///
+/// Each task is sent its whole specification and holds a version of each grant, so a large one
+/// counts as several. A service without tasks still costs the scheduler as much as one.
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
-    if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas }
+    let tasks =
+        if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
+    tasks.max(1).saturating_mul(spec.memory_bytes().div_ceil(TASK_UNIT_BYTES))
 }
 
 impl NewObject {

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::limits::LABEL_BYTES_MAX;
+use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
 
 /// Memory that a pair takes beside its text: two strings and their place in the map.
 const PAIR_BYTES: usize = 96;
 
 /// Labels that are too many.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("labels have {bytes} bytes, at most {LABEL_BYTES_MAX} are kept")]
-pub struct LabelsError {
-    bytes: usize,
+pub enum LabelsError {
+    #[error("labels have {bytes} bytes, at most {LABEL_BYTES_MAX} are kept")]
+    Long { bytes: usize },
+    #[error("there are {0} labels, at most {LABELS_MAX} are kept")]
+    Many(usize),
 }
 
 static NONE: BTreeMap<String, String> = BTreeMap::new();
@@ -36,7 +38,10 @@ impl Labels {
         let sizes = labels.iter().map(|(key, value)| key.len().saturating_add(value.len()));
         let bytes = sizes.fold(0_usize, usize::saturating_add);
         if bytes > LABEL_BYTES_MAX {
-            return Err(LabelsError { bytes });
+            return Err(LabelsError::Long { bytes });
+        }
+        if labels.len() > LABELS_MAX {
+            return Err(LabelsError::Many(labels.len()));
         }
         let pairs = Pairs { map: labels, text_bytes: bytes };
         Ok(Self((!pairs.map.is_empty()).then(|| Arc::new(pairs))))
@@ -66,6 +71,8 @@ mod tests {
         let most = of(LABEL_BYTES_MAX).unwrap();
         assert_eq!(most.as_map()["key"].len(), LABEL_BYTES_MAX - 3);
         let bytes = LABEL_BYTES_MAX + 1;
-        assert_eq!(of(bytes), Err(LabelsError { bytes }));
+        assert_eq!(of(bytes), Err(LabelsError::Long { bytes }));
+        let many = (0..=LABELS_MAX).map(|number| (number.to_string(), String::new()));
+        assert_eq!(Labels::parse(many.collect()), Err(LabelsError::Many(LABELS_MAX + 1)));
     }
 }

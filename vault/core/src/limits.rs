@@ -218,6 +218,14 @@ pub const IMAGE_USER_BYTES_MAX: usize = 255;
 pub const WORKDIR_BYTES_MAX: usize = 4_095;
 /// Task changes in one command: bounds an entry of the log to about 100 KiB.
 pub const TASK_CHANGES_MAX: usize = 500;
+/// The specification size that counts as one task against the limit. A larger one counts as several.
+pub const TASK_UNIT_BYTES: u64 = 8 << 10;
+/// The paths and names of all mounts of a container. Each is compared with each of its files.
+pub const MOUNTS_BYTES_MAX: usize = 16 << 10;
+/// Labels of one object. However short, each takes memory.
+pub const LABELS_MAX: usize = 10_000;
+/// `status` warns of a task that has been stopping for longer.
+pub const TASK_STOPPING_NS: u64 = 30_000_000_000;
 /// Services that a refusal names as holders of a version: a few lines of a terminal.
 pub const HOLDERS_NAMED_MAX: usize = 20;
 /// Held versions in one command of reports: some 300 KiB of log.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::canary::{CanaryResult, Decision, Failure};
-use crate::id::ObjectId;
+use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::service::{Follow, RestartCondition, Service, TaskSpec};
 use crate::state::State;
 use crate::task::{Held, Task, TaskState};
@@ -31,12 +31,18 @@ type Together = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
 /// Decides what there is to decide now.
 pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decision> {
     let (mut together, mut known) = (Together::new(), std::mem::take(watched));
+    let (followers, mut firsts) = (followers(state), Firsts::new());
     for class in [Class::Secret, Class::Config] {
         for object in state.canaries(class) {
             let Some(version) = object.pending() else { continue };
             let key = (object.id, version.number);
             let trial = Trial { state, object, version };
-            let (mut verdict, monitor_ns) = trial.verdict();
+            let (mut verdict, monitor_ns) =
+                trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut firsts);
+            if let Some(author) = state.revoked_canary_author(class, object, now) {
+                let reason = format!("{author} started it, and may no longer change this {class}");
+                verdict = Verdict::Failed(Failure { service: String::new(), reason });
+            }
             let since = known.0.remove(&key).unwrap_or(now);
             let is_early = now < since.plus(monitor_ns);
             if verdict == Verdict::Well {
@@ -48,10 +54,17 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
             together.entry((class, version.created_at)).or_default().push((key, verdict));
         }
     }
+    let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
+    let aborted = outcomes.filter(|outcome| outcome.result == CanaryResult::Aborted);
+    let aborted: BTreeSet<_> = aborted.map(|outcome| outcome.started_at).collect();
     let decisions = together.into_iter().filter_map(|((class, started_at), objects)| {
         // Objects that were rotated together pass or fail together.
         let (targets, verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
-        let failure = match verdicts.into_iter().chain(aborted_sibling(state, started_at)).max()? {
+        let failure = match verdicts
+            .into_iter()
+            .chain(aborted.contains(&started_at).then(aborted_sibling))
+            .max()?
+        {
             Verdict::Wait => return None,
             Verdict::Well => None,
             Verdict::Failed(failure) => Some(failure),
@@ -62,13 +75,47 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
 }
 
 /// Fails a rotation of several objects once an operator has taken one of them back.
-fn aborted_sibling(state: &State, started_at: Timestamp) -> Option<Verdict> {
-    let mut outcomes = state.canary_outcomes();
-    outcomes
-        .find(|(_, one)| one.started_at == started_at && one.result == CanaryResult::Aborted)?;
+fn aborted_sibling() -> Verdict {
     let reason = "another object of the same rotation was rolled back".to_owned();
-    Some(Verdict::Failed(Failure { service: String::new(), reason }))
+    Verdict::Failed(Failure { service: String::new(), reason })
 }
+
+/// Returns the objects whose current version reaches running tasks of this specification.
+fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
+    let current = VersionRef::Label(VersionLabel::current());
+    let grants = task.grants.iter().filter(|_| matches!(task.follow, Follow::Live(_)));
+    grants
+        .filter(move |grant| grant.is_file() && grant.version == current)
+        .map(|grant| grant.object)
+}
+
+/// Returns the services that take part in each object's canary, each with the indexes of its
+/// specifications that follow the object. One pass, however many canaries there are.
+fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for service in state.services().iter().filter(|service| !service.spec.is_job()) {
+        let mut own = BTreeMap::<_, BTreeSet<u64>>::new();
+        for (index, task) in
+            service.former.iter().chain([(&service.spec_index, &service.spec.task)])
+        {
+            let tried =
+                followed(task).filter(|id| state.any_value(*id).is_some_and(|one| one.canary > 0));
+            tried.for_each(|id| _ = own.entry(id).or_default().insert(*index));
+        }
+        for (id, specs) in own {
+            all.entry(id).or_default().push(Follower { service, specs });
+        }
+    }
+    all
+}
+
+struct Follower<'a> {
+    service: &'a Service,
+    specs: BTreeSet<u64>,
+}
+
+/// The nodes and the slots of a service that try a version first, by their number.
+type Firsts = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
 
 /// A version that some tasks try.
 struct Trial<'a> {
@@ -79,42 +126,27 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     /// How its tasks do, and for how long they are to do well.
-    fn verdict(&self) -> (Verdict, u64) {
-        let services = self.state.services().iter();
-        let verdicts = services.map(|service| {
-            let verdict = self.of_service(service);
-            let monitor_ns = verdict.as_ref().map_or(0, |_| service.spec.update.monitor_ns);
-            (verdict.unwrap_or(Verdict::Well), monitor_ns)
+    fn verdict(&self, followers: &[Follower<'_>], firsts: &mut Firsts) -> (Verdict, u64) {
+        let verdicts = followers.iter().map(|follower| {
+            (self.of_service(follower, firsts), follower.service.spec.update.monitor_ns)
         });
         verdicts.fold((Verdict::Well, 0), |(worst, most), (verdict, monitor_ns)| {
             (worst.max(verdict), most.max(monitor_ns))
         })
     }
 
-    fn is_followed(&self, task: &TaskSpec) -> bool {
-        let current = VersionRef::Label(VersionLabel::current());
-        let mut grants = task.grants.iter().filter(|grant| grant.object == self.object.id);
-        matches!(task.follow, Follow::Live(_))
-            && grants.any(|grant| grant.is_file() && grant.version == current)
-    }
-
-    /// Nothing if the service has no part in it.
-    fn of_service(&self, service: &Service) -> Option<Verdict> {
-        let is_wanted = self.is_followed(&service.spec.task);
-        let has_part = is_wanted || service.former.values().any(|task| self.is_followed(task));
-        if !has_part || service.spec.is_job() {
-            return None;
-        }
-        let count = self.object.canary;
-        let first = self.state.first_nodes(service.id, count);
-        let slots = self.state.first_slots(service.id, count);
+    fn of_service(&self, follower: &Follower<'_>, firsts: &mut Firsts) -> Verdict {
+        let (Follower { service, specs }, count) = (follower, self.object.canary);
+        let is_wanted = specs.contains(&service.spec_index);
+        let (first, slots) = firsts.entry((service.id, count)).or_insert_with(|| {
+            (self.state.first_nodes(service.id, count), self.state.first_slots(service.id, count))
+        });
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
             let is_first =
                 if task.slot > 0 { slots.contains(&task.slot) } else { first.contains(&task.node) };
             // One that is to end has a successor, wherever it is.
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
-            let spec = self.state.task_spec(task);
-            is_first && !is_leaving && spec.is_some_and(|spec| self.is_followed(spec))
+            is_first && !is_leaving && specs.contains(&task.spec_index)
         });
         let (mut worst, mut trying) = (Verdict::Well, BTreeSet::new());
         for task in tasks {
@@ -125,10 +157,10 @@ impl Trial<'_> {
             worst = worst.max(verdict.unwrap_or(Verdict::Well));
         }
         let spec = &service.spec;
-        let slots = slots.into_iter().filter(|slot| *slot <= spec.replicas);
+        let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
         let wanted = if spec.is_global() { first.len() } else { slots.count() };
         let is_missing = is_wanted && trying.len() < wanted;
-        Some(if is_missing { worst.max(Verdict::Wait) } else { worst })
+        if is_missing { worst.max(Verdict::Wait) } else { worst }
     }
 
     /// Nothing if the task says nothing of the version.
@@ -145,7 +177,7 @@ impl Trial<'_> {
             (state == TaskState::Complete).then_some(Verdict::Well)
         } else if state < TaskState::Running {
             Some(Verdict::Wait)
-        } else if task.held.contains(&held) {
+        } else if task.held.binary_search(&held).is_ok() {
             Some(self.of_consumers(service, task, held))
         } else if task.seen >= self.object.meta.version_index {
             Some(self.task_failed(service, task, "it could not take the new version"))

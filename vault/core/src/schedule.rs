@@ -56,11 +56,27 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
         rejecting: Rejecting::of(state, now),
         plan: Plan::default(),
     };
-    for service in state.services().iter() {
-        planner.service(service);
+    // `None` stands for all services that were removed.
+    let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
+    let first = first_in_plan(state, services.len());
+    services.rotate_left(first);
+    for service in services {
+        match service {
+            Some(service) => planner.service(service),
+            None => planner.orphans(),
+        }
     }
-    planner.orphans();
     planner.plan
+}
+
+/// Picks the service that a plan begins with. If it were always the same one, and its tasks kept
+/// failing, it could fill every plan.
+fn first_in_plan(state: &State, count: usize) -> usize {
+    if state.tasks().len() < TASK_CHANGES_MAX / 2 {
+        return 0;
+    }
+    let scattered = state.index().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    usize::try_from(scattered).unwrap_or(0).checked_rem(count).unwrap_or(0)
 }
 
 /// Whether a new value may be a reason to replace tasks, and not only what changes under them.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::SubjectName;
+use crate::access::{Names, SubjectName};
 use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, SUBDIRECTORIES, VARIABLES};
 use crate::id::ServiceId;
 use crate::labels::Labels;
@@ -12,6 +12,7 @@ use crate::limits::{
 };
 use crate::name::{Folded, Named, SecretName, ServiceName};
 use crate::node::Node;
+use crate::task::Claim;
 use crate::template::{Template, TemplateError};
 use crate::versioned::{Class, Meta};
 
@@ -414,6 +415,14 @@ impl TaskSpec {
         }
     }
 
+    /// Returns the ports and the reservation of each of its tasks, if there are any.
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        let options = &self.image.as_ref()?.options;
+        let ports = options.ports.iter().filter(|port| port.published > 0).copied().collect();
+        let claim = Claim { reserved: options.reserved, ports };
+        (claim.reserved != Reserved::default() || !claim.ports.is_empty()).then_some(claim)
+    }
+
     /// What its tasks read.
     fn files(&self) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(|grant| grant.is_file())
@@ -436,6 +445,8 @@ pub struct Service {
     pub update: Option<Update>,
     /// Who replaced `previous`, unless that was root. An automatic rollback needs their rights.
     pub changed_by: Option<SubjectName>,
+    /// The widest names of a binding that covered it when it last changed, other than `*`.
+    pub team: Option<Names>,
 }
 
 impl Service {
@@ -458,6 +469,7 @@ impl Service {
             previous: None,
             update: None,
             changed_by: None,
+            team: None,
         }
     }
 

@@ -36,6 +36,7 @@ mod access;
 mod audit;
 mod backups;
 mod canaries;
+mod cost;
 mod effects;
 mod held;
 mod holdings;
@@ -53,12 +54,14 @@ mod roots;
 mod seats;
 mod secrets;
 mod services;
+mod stopping;
 mod tasks;
 mod tokens;
 mod volumes;
 
+pub use cost::COST_MAX;
 pub use effects::{Effect, Effects, RightChange, Sample};
-pub use held::Holder;
+pub use held::{CanaryOrders, Holder};
 pub use holdings::{DeliveryTroubles, Holding, Lag};
 pub use issued::{Issued, Revoked};
 use members::Members;
@@ -101,6 +104,8 @@ pub struct State {
     drivers: OrdMap<ObjectId, Arc<Driver>>,
     /// The outcome of each object's last canary.
     canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
+    /// Who started each running canary, unless root did.
+    canary_authors: OrdMap<ObjectId, SubjectName>,
     services: Table<Service>,
     /// Which services' current specs name a secret.
     granted: OrdSet<(ObjectId, ServiceId)>,
@@ -131,6 +136,7 @@ impl Default for State {
             configs: Values::of(Class::Config),
             drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
+            canary_authors: OrdMap::new(),
             services: Table::default(),
             granted: OrdSet::new(),
             tasks: Tasks::default(),
@@ -195,6 +201,7 @@ impl State {
         }
         let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
         let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new() };
+        let canaries = self.canaries_started(&rights, &command.action);
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
@@ -204,6 +211,9 @@ impl State {
         let acted = judged.and_then(|rights| {
             self.act(&mut stamp, command.action).map_err(|refusal| rights.as_seen(refusal))
         });
+        if acted.is_ok() {
+            self.canary_authors.extend(canaries);
+        }
         let outcome = acted.unwrap_or_else(Outcome::Refused);
         let is_answer =
             !matches!(&outcome, Outcome::Refused(refusal) if refusal.is_sealed_too_late());
@@ -387,7 +397,10 @@ impl State {
             TaskChange::Create(new) => self.new_task(stamp, new),
             TaskChange::Desire(id, desired) => {
                 let task = self.tasks.get(id).filter(|task| task.desired < desired);
-                task.map(|task| Task { desired, ..Task::clone(task) })
+                task.map(|task| {
+                    let stopping_since = task.stopping_since.or(Some(stamp.at));
+                    Task { desired, stopping_since, ..Task::clone(task) }
+                })
             }
             TaskChange::Orphan(id) => {
                 let task = self.tasks.get(id).filter(|task| !task.status.state.has_ended());
@@ -441,6 +454,8 @@ impl State {
             started: None,
             attempt,
             desired: TaskState::Running,
+            stopping_since: None,
+            claim: spec.task.claim().map(Arc::new),
             held: self.to_be_held(&spec.task),
             seen: stamp.index,
         })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::labels::Labels;
-use crate::service::Port;
+use crate::service::{Port, Reserved};
 use crate::time::Timestamp;
 
 /// Docker's IDs are 256 bits in hexadecimal digits.
@@ -19,6 +19,8 @@ pub struct Facts {
     pub labels: Labels,
     /// Counted from 1; 0 for a task of a global service.
     pub slot: u64,
+    /// The prefix whose share of the node it takes. Empty if no binding covers its service.
+    pub team: String,
 }
 
 /// How far a task got. Swarm's states and numbers; a task's state only ever grows.
@@ -41,6 +43,10 @@ pub enum TaskState {
 }
 
 impl TaskState {
+    /// The desired state of a task that gets no time to stop. Swarm has none for that, and no
+    /// other use for this one as a desired state.
+    pub const KILL: Self = Self::Orphaned;
+
     /// All states in their order, with Swarm's numbers.
     pub const ALL: [(Self, i32); 14] = [
         (Self::New, 0),
@@ -135,6 +141,15 @@ impl ContainerStatus {
     }
 }
 
+/// The ports and resources that a container reserves. They are kept with the task, which can outlive
+/// its service by days.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Claim {
+    pub reserved: Reserved,
+    /// Those with a fixed number on the node.
+    pub ports: Vec<Port>,
+}
+
 /// One version that a task has: in its files, or on its way there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Held {
@@ -160,8 +175,12 @@ pub struct Task {
     pub started: Option<Timestamp>,
     /// Which successor in a row it is, where that is counted.
     pub attempt: u32,
-    /// Running, Shutdown (to be stopped, kept as history) or Remove (to be stopped and forgotten).
+    /// Running, Shutdown (to be stopped, kept as history), Remove (to be stopped and forgotten), or
+    /// [`TaskState::KILL`].
     pub desired: TaskState,
+    /// When it was first told to stop.
+    pub stopping_since: Option<Timestamp>,
+    pub claim: Option<Arc<Claim>>,
     /// Ordered, each once; empty once it has ended. As its node said last; until then what it was to get.
     pub held: Vec<Held>,
     /// The last change of values that its node had seen when it said so: what came later may be on its way

@@ -1,5 +1,8 @@
 //! A token bucket: so many at once, and one more every so often. What cannot be refused may go into debt.
 
+/// A time that is at least this much earlier means that the clock was set back.
+const REORDERED_SECS: u64 = 60;
+
 /// How much a bucket holds, and how fast it fills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
@@ -51,6 +54,11 @@ impl TokenBucket {
     }
 
     fn fill(&mut self, now_secs: u64) {
+        // Threads read the clock before they get the bucket, so times arrive out of order. Going
+        // back for such a time would count the same second twice.
+        if (now_secs..now_secs.saturating_add(REORDERED_SECS)).contains(&self.filled_at_secs) {
+            return;
+        }
         let passed_secs = now_secs.saturating_sub(self.filled_at_secs);
         let gained = passed_secs.checked_div(self.rate.every_secs).unwrap_or(u64::MAX);
         self.spent = self.spent.saturating_sub(gained);
@@ -63,6 +71,17 @@ impl TokenBucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_that_arrive_out_of_order_add_no_tokens() {
+        let mut bucket = TokenBucket::new(Rate { burst: 1, every_secs: 1 }, 100);
+        let taken = [100, 101, 100, 101, 100, 101].into_iter().filter(|now_secs| {
+            let has_tokens = bucket.has_tokens(*now_secs);
+            bucket.take(usize::from(has_tokens));
+            has_tokens
+        });
+        assert_eq!(taken.count(), 2);
+    }
 
     #[test]
     fn a_bucket_gives_a_burst_then_one_at_a_time_and_debts_are_paid_first() {

@@ -98,7 +98,8 @@ impl Rights {
                 .min(facts.memory_used.max(facts.memory_budget));
         }
         let (services, delivery) = (&mut facts.services, &mut facts.delivery);
-        for names in [&mut services.crashing, &mut services.short, &mut delivery.failed_restarts] {
+        let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
+        for names in [&mut services.crashing, &mut services.short].into_iter().chain(of_delivery) {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
         for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {

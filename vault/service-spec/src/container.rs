@@ -118,7 +118,7 @@ pub fn container_from(container: spec::ContainerStatus) -> Result<ContainerStatu
     Ok(ContainerStatus { id: container.id, ports })
 }
 
-fn port_message(port: Port) -> spec::Port {
+pub fn port_message(port: Port) -> spec::Port {
     spec::Port {
         protocol: port.protocol.number(),
         target: port.target.into(),
@@ -127,7 +127,7 @@ fn port_message(port: Port) -> spec::Port {
     }
 }
 
-fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
+pub fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
     let number = |number: u32| {
         u16::try_from(number).map_err(|_| MessageError::Range { field: "the number of a port" })
     };

@@ -17,7 +17,7 @@ use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, VersionRef};
 
 use crate::container;
-pub use crate::container::{container_from, container_to};
+pub use crate::container::{container_from, container_to, port_from_message, port_message};
 pub use crate::message_error::MessageError;
 use crate::message_error::word;
 

@@ -161,6 +161,7 @@ calls! {
     ServicesLogs = 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service);
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service);
+    ServicesKill = 68, "/coffer.v1.Services/Kill", Who::Admin("it overrides the stop period that a service asked for");
     EventsWatch = 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret);
     AuditQuery = 90, "/coffer.v1.Audit/Query", Who::Right(Read, Audit);
     AuditVerify = 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit);
@@ -341,6 +342,7 @@ mod tests {
             Call::RootsRotate,
             Call::RootsAbort,
             Call::RootsSignBy,
+            Call::ServicesKill,
         ];
         assert_eq!(of(|who| matches!(who, Who::Admin(_))), admins);
     }

@@ -1,4 +1,4 @@
-//! Warnings about workers that are down, and rotations that did not arrive.
+//! Warnings about workers that are down, rotations that did not arrive, and tasks that do not stop.
 
 use super::{Warning, first_of, warning};
 use crate::state::DeliveryTroubles;
@@ -29,6 +29,14 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
             false,
             format!("the last canary failed: {}", objects(&troubles.failed_canaries)),
             format!("see why: coffer {class} inspect --pretty {first}; then rotate again, or destroy that version"),
+        ));
+    }
+    if let Some(first) = troubles.slow_to_stop.first() {
+        let named = first_of(&troubles.slow_to_stop, NAMES_SHOWN);
+        all.push(warning(
+            false,
+            format!("these services have tasks that were told to stop and still run: {named}"),
+            format!("wait for their stop period, or end them now: coffer service kill {first}"),
         ));
     }
     if let Some(first) = troubles.failed_restarts.first() {

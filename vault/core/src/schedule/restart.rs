@@ -77,6 +77,8 @@ mod tests {
             started: Some(Timestamp::from_nanos(10 * SECOND)),
             attempt,
             desired: TaskState::Running,
+            stopping_since: None,
+            claim: None,
             held: Vec::new(),
             seen: 1,
         }

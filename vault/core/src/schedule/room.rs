@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::service::{ContainerOptions, Protocol, Reserved, TaskSpec};
+use crate::service::{Protocol, TaskSpec};
 use crate::state::State;
+use crate::task::Claim;
 
 /// What tasks that run or are to run have of their nodes.
 #[derive(Default)]
@@ -14,8 +15,6 @@ pub(super) struct Taken(BTreeMap<NodeId, Share>);
 
 #[derive(Default)]
 struct Share {
-    /// A task is ending of which it is not known any more what it has: its service is gone.
-    is_unclear: bool,
     nano_cpus: u64,
     memory_bytes: u64,
     ports: BTreeSet<(Protocol, u16)>,
@@ -30,44 +29,34 @@ pub(super) enum Lack {
 }
 
 pub(super) fn asks(task: &TaskSpec) -> bool {
-    asked(task).is_some()
+    task.claim().is_some()
 }
 
-/// What a task asks for, if it asks for anything.
-fn asked(task: &TaskSpec) -> Option<&ContainerOptions> {
-    let options = task.image.as_ref().map(|image| &image.options);
-    options.filter(|options| {
-        options.reserved != Reserved::default() || ports(options).next().is_some()
-    })
-}
-
-fn ports(options: &ContainerOptions) -> impl Iterator<Item = (Protocol, u16)> {
-    let ports = options.ports.iter().filter(|port| port.published > 0);
-    ports.map(|port| (port.protocol, port.published))
+fn ports(claim: &Claim) -> impl Iterator<Item = (Protocol, u16)> {
+    claim.ports.iter().map(|port| (port.protocol, port.published))
 }
 
 impl Taken {
-    /// Of all tasks, if any asks for something.
+    /// Of all tasks that have not ended.
     pub(super) fn of(state: &State) -> Self {
         let mut taken = Self::default();
-        let mut services = state.services().iter();
-        if services.any(|service| service.task_specs().any(|task| asks(task))) {
-            for task in state.tasks().iter().filter(|task| !task.status.state.has_ended()) {
-                match state.task_spec(task) {
-                    Some(spec) => taken.add(task.node, spec),
-                    None => taken.0.entry(task.node).or_default().is_unclear = true,
-                }
-            }
+        for task in state.tasks().iter().filter(|task| !task.status.state.has_ended()) {
+            task.claim.iter().for_each(|claim| taken.add_claim(task.node, claim));
         }
         taken
     }
 
     pub(super) fn add(&mut self, node: NodeId, task: &TaskSpec) {
-        let Some(options) = asked(task) else { return };
+        if let Some(claim) = task.claim() {
+            self.add_claim(node, &claim);
+        }
+    }
+
+    fn add_claim(&mut self, node: NodeId, claim: &Claim) {
         let share = self.0.entry(node).or_default();
-        share.nano_cpus = share.nano_cpus.saturating_add(options.reserved.nano_cpus);
-        share.memory_bytes = share.memory_bytes.saturating_add(options.reserved.memory_bytes);
-        share.ports.extend(ports(options));
+        share.nano_cpus = share.nano_cpus.saturating_add(claim.reserved.nano_cpus);
+        share.memory_bytes = share.memory_bytes.saturating_add(claim.reserved.memory_bytes);
+        share.ports.extend(ports(claim));
     }
 
     /// Why a node has no room for another such task. One that never said what it has is believed to have enough.
@@ -75,22 +64,19 @@ impl Taken {
         if task.image.is_some() && node.machine.engine_silent_since.is_some() {
             return Some(Lack::Engine);
         }
-        let options = asked(task)?;
+        let claim = task.claim()?;
         let none = Share::default();
         let share = self.0.get(&node.id).unwrap_or(&none);
-        if share.is_unclear {
-            return Some(Lack::Resources);
-        }
         let is_short = |has: u64, taken: u64, wanted: u64| {
             has > 0 && wanted > 0 && taken.saturating_add(wanted) > has
         };
-        let (machine, reserved) = (&node.machine, &options.reserved);
+        let (machine, reserved) = (&node.machine, &claim.reserved);
         if is_short(machine.nano_cpus, share.nano_cpus, reserved.nano_cpus)
             || is_short(machine.memory_bytes, share.memory_bytes, reserved.memory_bytes)
         {
             return Some(Lack::Resources);
         }
-        ports(options).any(|port| share.ports.contains(&port)).then_some(Lack::Port)
+        ports(&claim).any(|port| share.ports.contains(&port)).then_some(Lack::Port)
     }
 }
 
@@ -98,8 +84,8 @@ impl Taken {
 mod tests {
     use super::*;
     use crate::node::Machine;
-    use crate::service::Port;
     use crate::service::tests::{image, spec, with};
+    use crate::service::{Port, Reserved};
     use crate::state::tests::cluster;
     use crate::time::Timestamp;
 

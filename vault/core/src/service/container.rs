@@ -7,7 +7,9 @@ use super::log_driver::LogDriver;
 use super::network::{Attachment, NetworkError};
 use crate::feature::{Level, NETWORKS_AND_LOGS};
 use crate::labels::Labels;
-use crate::limits::{CONTAINER_ENTRIES_MAX, MEMORY_LIMIT_BYTES_MIN, NANO_CPUS_MIN};
+use crate::limits::{
+    CONTAINER_ENTRIES_MAX, MEMORY_LIMIT_BYTES_MIN, MOUNTS_BYTES_MAX, NANO_CPUS_MIN,
+};
 
 /// All of it. Where nothing is said the engine does what it does for every container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,6 +159,10 @@ pub struct Ulimit {
 pub enum ContainerError {
     #[error("{count} {what} for a container, at most {CONTAINER_ENTRIES_MAX} are taken")]
     TooMany { what: &'static str, count: usize },
+    #[error(
+        "the paths and names of all mounts have {0} bytes, at most {MOUNTS_BYTES_MAX} are allowed"
+    )]
+    MountsLong(usize),
     /// Swarm's text.
     #[error("invalid mount target, must be an absolute path: {0}")]
     Target(String),
@@ -386,6 +392,15 @@ impl ContainerOptions {
     }
 
     fn refuse_mounts(&self) -> Result<(), ContainerError> {
+        let bytes = self.mounts.iter().map(|mount| match &mount.source {
+            Source::Bind { path, .. } => mount.target.len().saturating_add(path.len()),
+            Source::Volume(volume) => mount.target.len().saturating_add(volume.name.len()),
+            Source::Tmpfs { .. } => mount.target.len(),
+        });
+        let bytes = bytes.fold(0, usize::saturating_add);
+        if bytes > MOUNTS_BYTES_MAX {
+            return Err(ContainerError::MountsLong(bytes));
+        }
         let mut targets = BTreeSet::new();
         for mount in &self.mounts {
             let target = mount.target.trim_end_matches('/');

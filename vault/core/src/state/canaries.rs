@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use super::{Stamp, State};
+use crate::access::{Rights, SubjectName, Verb};
 use crate::canary::{CanaryOutcome, CanaryResult, Decision};
-use crate::command::{Outcome, Refusal, RolledBack};
+use crate::command::{Action, Outcome, Refusal, RolledBack};
 use crate::event::Change;
 use crate::id::ObjectId;
+use crate::time::Timestamp;
 use crate::versioned::{Class, VersionLabel, Versioned};
 
 impl State {
@@ -18,6 +20,53 @@ impl State {
     /// Returns the outcomes of all objects' last canaries.
     pub fn canary_outcomes(&self) -> impl Iterator<Item = (ObjectId, &CanaryOutcome)> {
         self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
+    }
+
+    /// Returns who started an object's running canary, unless root did.
+    pub fn canary_author(&self, id: ObjectId) -> Option<&SubjectName> {
+        self.canary_authors.get(&id)
+    }
+
+    /// Returns the same for all objects.
+    pub fn canary_authors(&self) -> impl Iterator<Item = (ObjectId, &SubjectName)> {
+        self.canary_authors.iter().map(|(id, author)| (*id, author))
+    }
+
+    /// Returns the canaries that an action starts, each with the subject whose right allows it:
+    /// the caller's identity, or a group that only its login has.
+    pub(super) fn canaries_started(
+        &self,
+        rights: &Rights,
+        action: &Action,
+    ) -> Vec<(ObjectId, SubjectName)> {
+        let Action::Rotate(class, versions) = action else { return Vec::new() };
+        let author = |id| {
+            let object = self.of_class(*class).get(id)?;
+            let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
+            Some((id, subjects.find(|name| self.may_write(name, *class, object, self.clock))?))
+        };
+        let tried = versions.iter().filter(|version| version.canary > 0 && !version.activate);
+        tried.filter_map(|version| author(version.id)).collect()
+    }
+
+    /// Returns who started an object's canary, if they may no longer change the object.
+    pub(crate) fn revoked_canary_author(
+        &self,
+        class: Class,
+        object: &Versioned,
+        now: Timestamp,
+    ) -> Option<&SubjectName> {
+        self.canary_authors.get(&object.id).filter(|name| !self.may_write(name, class, object, now))
+    }
+
+    fn may_write(
+        &self,
+        who: &SubjectName,
+        class: Class,
+        object: &Versioned,
+        now: Timestamp,
+    ) -> bool {
+        self.policy.rights_of_subject(who, now).may(Verb::Write, class, object.name.as_str())
     }
 
     /// Returns the last canary if it tried the newest version, and that version was taken back.
@@ -58,6 +107,7 @@ impl State {
         let (started_at, result) = (before.version(version)?.created_at, result.clone());
         let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
+        self.canary_authors.remove(&after.id);
         self.canary_outcomes.insert(after.id, Arc::new(outcome));
         Some([Change { what: Change::CANARY, old, new }].into())
     }

@@ -1,10 +1,11 @@
 //! Which versions tasks hold: what is shown of them, and what is not destroyed because of them.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::State;
+use crate::access::Names;
 use crate::assignment::{Assignment, Assignments, Facts};
 use crate::command::{HolderName, Refusal, TaskReport};
 use crate::feature::{CONTAINER_IDS, TEMPLATES};
@@ -23,6 +24,14 @@ pub struct Holder {
     pub version: u32,
     pub service: ServiceId,
     pub tasks: u64,
+}
+
+/// The order in which each service's tasks try new versions, in one state. Finding it walks all
+/// tasks of the service, so it must not be done again for each of them.
+#[derive(Default)]
+pub struct CanaryOrders {
+    slots: BTreeMap<ServiceId, BTreeMap<u64, u8>>,
+    nodes: BTreeMap<ServiceId, BTreeMap<NodeId, u8>>,
 }
 
 impl State {
@@ -63,13 +72,18 @@ impl State {
 
     /// What a node is to do now; nothing once it was removed.
     pub fn assignments(&self, node: NodeId) -> Assignments {
+        self.assignments_with(node, &mut CanaryOrders::default())
+    }
+
+    /// The same for one of several nodes, which share `orders`.
+    pub fn assignments_with(&self, node: NodeId, orders: &mut CanaryOrders) -> Assignments {
         if !self.nodes.contains(&node) {
             return Assignments::new();
         }
-        self.tasks.on_node(node).map(|task| (task.id, self.assignment(task))).collect()
+        self.tasks.on_node(node).map(|task| (task.id, self.assignment(task, orders))).collect()
     }
 
-    fn assignment(&self, task: &Task) -> Assignment {
+    fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
         let reached = task.status.state;
         // An engine keeps what a task wrote as long as it is told of it.
         let is_told = !reached.has_ended() || self.is_on_engine(task);
@@ -82,13 +96,14 @@ impl State {
         let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
         let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
-        let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant));
+        let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant, orders));
         let service = self.services.get(task.service.object());
         let facts = Facts {
             service: task.service,
             service_name: self.holder_name(task.service),
             labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
             slot: task.slot,
+            team: service.and_then(|one| one.team.as_ref()).map_or("", Names::prefix).to_owned(),
         };
         Assignment {
             facts: Some(Arc::new(facts)),
@@ -116,7 +131,13 @@ impl State {
     }
 
     /// A running task keeps what its service does not grant any more, and all that it has once it is to end.
-    fn version_for(&self, task: &Task, is_live: bool, grant: &Grant) -> Option<u32> {
+    fn version_for(
+        &self,
+        task: &Task,
+        is_live: bool,
+        grant: &Grant,
+        orders: &mut CanaryOrders,
+    ) -> Option<u32> {
         if !grant.is_file() {
             // Nobody needs it any more once the image is there.
             return self.version_of(grant).filter(|_| task.status.state < TaskState::Running);
@@ -127,7 +148,8 @@ impl State {
         let is_new = task.status.state <= TaskState::Assigned;
         let stays = task.desired == TaskState::Running;
         if stays && (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
-            let tried = Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant));
+            let tried =
+                Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
             return tried.or_else(|| self.version_of(grant));
         }
         // It may not run yet: then it begins with what it was made for.
@@ -151,21 +173,25 @@ impl State {
     }
 
     /// The version that a task reads before the others do. A job tries none: what it did cannot be taken back.
-    fn tried_by(&self, task: &Task, grant: &Grant) -> Option<u32> {
+    fn tried_by(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let is_among_first = object.canary > 0
             && self.services.get(task.service.object()).is_some_and(|of| !of.spec.is_job())
             && grant.version == VersionRef::Label(VersionLabel::current())
-            && self.is_among_first(task, object.canary);
+            && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
         object.pending().filter(|_| is_among_first).map(|version| version.number)
     }
 
-    /// Whether a task is one of the first of its service: by its number or, where tasks have none, by its node.
-    pub(crate) fn is_among_first(&self, task: &Task, count: u8) -> bool {
+    /// Returns a task's place among those that try a version first: by its number or, where tasks
+    /// have none, by its node.
+    fn canary_rank(&self, task: &Task, orders: &mut CanaryOrders) -> Option<u8> {
         if task.slot > 0 {
-            return self.first_slots(task.service, count).contains(&task.slot);
+            let slots =
+                || self.first_slots(task.service, u8::MAX).into_iter().zip(0..=u8::MAX).collect();
+            return orders.slots.entry(task.service).or_insert_with(slots).get(&task.slot).copied();
         }
-        self.first_nodes(task.service, count).contains(&task.node)
+        let nodes = || self.canary_nodes(task.service).zip(0..=u8::MAX).collect();
+        orders.nodes.entry(task.service).or_insert_with(nodes).get(&task.node).copied()
     }
 
     /// The slots of a service whose tasks read a version first. Those on engines do not: they would have to be replaced.
@@ -176,10 +202,15 @@ impl State {
     }
 
     /// Returns the nodes on which a global service tries a version first.
+    pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
+        self.canary_nodes(service).take(count.into()).collect()
+    }
+
+    /// Returns the nodes of a global service in the order in which they are chosen for a canary.
     ///
     /// A node that has such a version stays chosen. Otherwise running nodes are preferred, and
     /// among them those whose containers and units would show that the version is bad.
-    pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
+    fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
         let is_tried = |held: &Held| {
             self.any_value(held.object).is_some_and(|one| one.tried() == Some(held.version))
@@ -192,15 +223,10 @@ impl State {
             (Reverse([tries, self.is_ready(task.node), restarts, !consumers.is_empty()]), task.node)
         };
         let stays =
-            |task: &&Arc<Task>| task.desired != TaskState::Remove && !self.is_on_engine(task);
+            |task: &&Arc<Task>| task.desired < TaskState::Remove && !self.is_on_engine(task);
         let ranked: BTreeSet<_> = self.tasks.of_service(service).filter(stays).map(rank).collect();
-        let mut first = BTreeSet::new();
-        for (_, node) in ranked {
-            if first.len() < count.into() {
-                first.insert(node);
-            }
-        }
-        first
+        let mut seen = BTreeSet::new();
+        ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
 
     /// What a node says of a task, without what the task was not granted; `None` if nothing is left that would change the

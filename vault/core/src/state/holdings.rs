@@ -52,6 +52,8 @@ pub struct DeliveryTroubles {
     pub failed_canaries: Vec<(Class, String)>,
     /// Volumes whose rolling restart stopped.
     pub failed_restarts: Vec<String>,
+    /// Services with tasks that do not stop. One that was removed is named by its ID.
+    pub slow_to_stop: Vec<String>,
 }
 
 impl fmt::Display for Lag {
@@ -243,6 +245,7 @@ impl State {
         let mut troubles = DeliveryTroubles {
             down_workers: down.map(|node| node.hostname.clone()).collect(),
             failed_restarts: failed.cloned().collect(),
+            slow_to_stop: self.slow_to_stop(now),
             ..DeliveryTroubles::default()
         };
         let of_consumers = self.volume_reports().flat_map(|(_, report)| report.held());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pki::issued::Record;
 
 use super::{Revoked, State};
-use crate::access::Policy;
+use crate::access::{Policy, SubjectName};
 use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
 use crate::command::Outcome;
@@ -73,6 +73,11 @@ impl Restoring {
     /// Restores the outcome of an object's last canary.
     pub fn canary_outcome(&mut self, id: ObjectId, outcome: CanaryOutcome) {
         self.0.canary_outcomes.insert(id, Arc::new(outcome));
+    }
+
+    /// Restores who started the canary that is running for an object.
+    pub fn canary_author(&mut self, id: ObjectId, author: SubjectName) {
+        self.0.canary_authors.insert(id, author);
     }
 
     /// Restores a node's report of its containers and units.

@@ -182,6 +182,7 @@ impl State {
         self.values_mut(class).remove(id);
         self.drivers.remove(&id);
         self.canary_outcomes.remove(&id);
+        self.canary_authors.remove(&id);
         if self.holders(id).next().is_some() {
             self.delivery_index = stamp.index;
         }

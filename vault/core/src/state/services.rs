@@ -176,6 +176,8 @@ impl State {
     }
 
     fn put_service(&mut self, stamp: &mut Stamp, action: EventAction, service: Service) {
+        let service =
+            Service { team: self.team_of(service.spec.name.as_str()).cloned(), ..service };
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
         let changes = before.as_ref().and_then(|before| changes_of_service(before, &service));

@@ -11,7 +11,7 @@ fn facts(slot: u64) -> Facts {
         BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
     let labels = Labels::parse(labels).unwrap();
     let service = ServiceId::from_entropy([1; 17]);
-    Facts { service, service_name: "web".to_owned(), labels, slot }
+    Facts { service, service_name: "web".to_owned(), labels, slot, team: String::new() }
 }
 
 fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {

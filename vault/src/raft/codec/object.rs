@@ -1,9 +1,13 @@
 //! Objects: what snapshots hold, and parts of commands.
 
+use std::sync::Arc;
+
 use pki::issued::Record as IssuedRecord;
 use proto::bound;
 use proto::stored::{self, snapshot_record::Record};
+use service_spec::message::{port_from_message, port_message};
 use vault_core::access::Policy;
+use vault_core::access::SubjectName;
 use vault_core::cluster::{Cluster, VersionedUnlockKey};
 use vault_core::feature::Level;
 use vault_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
@@ -12,8 +16,9 @@ use vault_core::name::SecretName;
 use vault_core::pending_actions::PendingActions;
 use vault_core::request::RequestId;
 use vault_core::seal::Epoch;
+use vault_core::service::Reserved;
 use vault_core::state::{Restoring, Revoked, State};
-use vault_core::task::Task;
+use vault_core::task::{Claim, Task};
 use vault_core::time::Timestamp;
 use vault_core::versioned::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
 
@@ -55,9 +60,15 @@ pub(in crate::raft) fn records_of(state: &State) -> impl Iterator<Item = Record>
     let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
     let canaries = state.canary_outcomes();
     let canaries = canaries.map(|(id, one)| Record::CanaryOutcome(delivery::canary_to(id, one)));
+    let authors = state.canary_authors().map(|(id, subject)| {
+        Record::CanaryAuthor(stored::CanaryAuthor {
+            id: id.to_string(),
+            subject: subject.to_string(),
+        })
+    });
     let volumes = state.volume_reports();
     let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::volumes_to(id, report)));
-    let values = values.chain(drivers).chain(canaries).chain(volumes);
+    let values = values.chain(drivers).chain(canaries).chain(authors).chain(volumes);
     let services = state.services().iter().map(|service| Record::Service(service_to(service)));
     let tasks = state.tasks().iter().map(|task| Record::Task(task_to(task)));
     let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
@@ -120,6 +131,11 @@ pub(in crate::raft) fn restore(record: Record, state: &mut Restoring) -> Result<
         Record::CanaryOutcome(one) => {
             let (id, outcome) = delivery::canary_from(one)?;
             state.canary_outcome(id, outcome);
+        }
+        Record::CanaryAuthor(one) => {
+            let subject = SubjectName::parse(&one.subject);
+            let subject = subject.map_err(|_| CodecError::Range { field: "author" })?;
+            state.canary_author(ObjectId::parse(&one.id)?, subject);
         }
         Record::Volumes(one) => {
             let (node, report) = delivery::volumes_from(one)?;
@@ -289,12 +305,26 @@ pub(super) fn task_to(task: &Task) -> stored::Task {
         node: task.node.to_string(),
         status: Some(status_to(&task.status)),
         desired: task.desired.number(),
+        stopping_since: task.stopping_since.map(Timestamp::nanos),
+        claim: task.claim.as_deref().map(claim_to),
         held: held_to(&task.held),
         seen: if task.seen == task.created_index { 0 } else { task.seen },
         started: task.started.map(Timestamp::nanos),
         attempt: task.attempt,
         spec_index: task.spec_index,
     }
+}
+
+fn claim_to(claim: &Claim) -> stored::Claim {
+    let Reserved { nano_cpus, memory_bytes } = claim.reserved;
+    let ports = claim.ports.iter().copied().map(port_message).collect();
+    stored::Claim { nano_cpus, memory_bytes, ports }
+}
+
+fn claim_from(claim: &stored::Claim) -> Result<Claim, CodecError> {
+    let reserved = Reserved { nano_cpus: claim.nano_cpus, memory_bytes: claim.memory_bytes };
+    let ports = claim.ports.iter().map(port_from_message).collect::<Result<_, _>>()?;
+    Ok(Claim { reserved, ports })
 }
 
 fn task_from(task: stored::Task) -> Result<Task, CodecError> {
@@ -307,6 +337,8 @@ fn task_from(task: stored::Task) -> Result<Task, CodecError> {
         node: NodeId::parse(&task.node)?,
         status: status_from(needed("status", task.status)?)?,
         desired: state_from(task.desired)?,
+        stopping_since: task.stopping_since.map(Timestamp::from_nanos),
+        claim: task.claim.as_ref().map(claim_from).transpose()?.map(Arc::new),
         held: held_from(task.held)?,
         seen: if task.seen == 0 { task.created_index } else { task.seen },
         started: task.started.map(Timestamp::from_nanos),

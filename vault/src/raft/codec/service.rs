@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use proto::stored::{self, command::Action as Stored};
 use service_spec::message::{spec_from, spec_to, status_from, status_to, task_from, task_to};
-use vault_core::access::SubjectName;
+use vault_core::access::{Names, SubjectName};
 use vault_core::command::{Action, NewTask, TaskChange, Turn, UpdateService};
 use vault_core::id::{NodeId, ServiceId, TaskId};
 use vault_core::service::{Service, ServiceSpec};
@@ -24,6 +24,7 @@ pub(super) fn service_to(service: &Service) -> stored::Service {
         former: former.collect(),
         previous: service.previous.as_ref().map(|spec| spec_to(spec)),
         update: service.update.as_ref().map(status_to),
+        team: service.team.as_ref().map(|names| names.as_str().to_owned()),
         changed_by: service.changed_by.as_ref().map(ToString::to_string),
     }
 }
@@ -41,6 +42,12 @@ pub(super) fn service_from(service: stored::Service) -> Result<Service, CodecErr
         former: former.collect::<Result<_, _>>()?,
         previous: service.previous.map(spec_from).transpose()?.map(Arc::new),
         update: service.update.map(status_from).transpose()?,
+        team: service
+            .team
+            .as_deref()
+            .map(Names::parse)
+            .transpose()
+            .map_err(|_| CodecError::Range { field: "team" })?,
         changed_by: service
             .changed_by
             .as_deref()

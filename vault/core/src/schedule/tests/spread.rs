@@ -1,4 +1,4 @@
-//! A rack that an unconfirmed worker claims gets it no secrets.
+//! Neither a worker that claims a rack nor a large service gets more than its part.
 
 use super::rolling::placed;
 use super::*;
@@ -53,4 +53,46 @@ fn a_rack_that_is_a_workers_own_word_gets_it_no_more_secrets_than_any_other() {
     };
     // `a` comes before the manager's rack, and `c` after it.
     assert_eq!(["a", "b", "c"].map(won), [4; 3]);
+}
+
+#[test]
+fn a_service_that_fills_every_plan_does_not_keep_another_from_starting() {
+    let mut bench = Bench::with_replicas(10_000);
+    let late = ServiceSpec { name: ServiceName::parse("worker").unwrap(), ..spec("web") };
+    bench.apply(0, Action::CreateService(web(0), Box::new(late)));
+    for _ in 0..10 {
+        let changes = bench.plan(0).changes;
+        assert_eq!(changes.len(), TASK_CHANGES_MAX);
+        bench.apply(0, Action::ChangeTasks(changes));
+    }
+    assert_eq!(bench.state.tasks().of_service(web(0)).count(), 1);
+}
+
+#[test]
+fn a_removed_task_that_does_not_stop_closes_its_node_to_nobody() {
+    let mut bench = Bench::with_replicas(1);
+    bench.settle(0);
+    bench.apply(0, Action::RemoveService(Bench::service()));
+    let reserving =
+        with(image(), |task| task.image.as_mut().unwrap().options.reserved.nano_cpus = 1);
+    bench.apply(0, Action::CreateService(web(0), Box::new(reserving.clone())));
+    let node = bench.state.nodes().next().unwrap();
+    assert_eq!(Taken::of(&bench.state).lack(node, &reserving.task), None);
+}
+
+/// It took minutes while each grant of each task walked all tasks.
+#[test]
+fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
+    let object = ObjectId::from_entropy([5; 17]);
+    let mut bench = Bench::with_replicas(0);
+    bench.apply(0, crate::state::tests::create_secret(5, "a"));
+    let grants = (0..20).map(|number| grant(object, "a", &format!("f{number}"))).collect();
+    let spec = ServiceSpec { replicas: 2_000, ..granting("wide", grants) };
+    bench.apply(0, Action::CreateService(web(0), Box::new(spec)));
+    bench.settle(0);
+    let version = crate::state::tests::new_version(5, 2);
+    let version = crate::command::NewVersion { activate: false, canary: 1, ..version };
+    bench.apply(0, Action::Rotate(crate::versioned::Class::Secret, vec![version]));
+    let assignments = bench.state.assignments(node_id(0));
+    assert_eq!(assignments.values().filter(|task| task.versions[0] == Some(2)).count(), 1);
 }

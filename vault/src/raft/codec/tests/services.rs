@@ -9,7 +9,7 @@ use vault_core::service::{
     Privileges, Progress, Protocol, Purpose, Reserved, RestartCondition, RunAs, Service, Signal,
     Source, Stop, Ulimit, Update, Volume, Workdir,
 };
-use vault_core::task::ContainerStatus;
+use vault_core::task::{Claim, ContainerStatus};
 
 use super::*;
 
@@ -241,6 +241,7 @@ fn the_largest_service_that_is_taken_comes_back() {
         spec_index: 99,
         former: former.collect(),
         previous: Some(Arc::new(most.clone())),
+        team: vault_core::access::Names::parse("shop-*").ok(),
         changed_by: vault_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, most)
     };
@@ -265,18 +266,34 @@ fn a_task_comes_back_with_what_its_node_had_seen() {
         started: None,
         attempt: 0,
         desired: TaskState::Running,
+        stopping_since: None,
+        claim: None,
         held: held(),
         seen,
     };
-    for seen in [9, 12] {
-        let record = stored::snapshot_record::Record::Task(object::task_to(&task(seen)));
+    let port = Port { protocol: Protocol::Udp, target: 1, published: 2, is_mesh: false };
+    let claim = Claim { reserved: Reserved { nano_cpus: 3, memory_bytes: 4 }, ports: vec![port] };
+    let stopping_since = Some(Timestamp::from_nanos(100));
+    let stopping = Task { stopping_since, claim: Some(Arc::new(claim)), ..task(9) };
+    for task in [task(9), task(12), stopping] {
+        let record = stored::snapshot_record::Record::Task(object::task_to(&task));
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
         let mut restoring = Restoring::default();
         restore(record_of(&record).unwrap(), &mut restoring).unwrap();
         let state = restoring.finish();
-        assert_eq!(state.tasks().iter().next().unwrap().as_ref(), &task(seen));
-        if seen == 12 {
+        assert_eq!(state.tasks().iter().next().unwrap().as_ref(), &task);
+        if task.seen == 12 {
             assert_golden("snapshot-tasks-seen", &record);
         }
     }
+}
+
+#[test]
+fn the_author_of_a_canary_comes_back() {
+    let (id, subject) = (ObjectId::from_entropy([7; 17]).to_string(), "alice".to_owned());
+    let record =
+        stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
+    let mut restoring = Restoring::default();
+    restore(record.clone(), &mut restoring).unwrap();
+    assert_eq!(records_of(&restoring.finish()).collect::<Vec<_>>(), [record]);
 }

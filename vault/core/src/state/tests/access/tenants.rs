@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::growth::{Growth, NoRoom};
+use crate::rollout::{Watched, decide};
+use crate::service::FailureAction;
 
 #[test]
 fn an_automatic_rollback_needs_the_right_that_its_author_had() {
@@ -42,4 +44,57 @@ fn a_share_belongs_to_the_widest_prefix_and_includes_what_is_under_way() {
     };
     assert_eq!([judge("bank-*", 7), judge("shop-b-*", 12)], [Ok(()), Ok(())]);
     assert_eq!(judge("shop-b-*", 11), Err(NoRoom::TaskShare { asked: 12, share: 11 }));
+}
+
+#[test]
+fn a_canary_fails_once_its_author_has_lost_the_right_to_rotate() {
+    let (mut world, id) = (shop(), id_of("shop-db"));
+    let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
+    world.by("dev", Action::Rotate(Class::Secret, vec![version])).unwrap();
+    let decisions = |world: &World| decide(&world.state, world.now, &mut Watched::default());
+    assert_eq!(decisions(&world), [], "it waits for the tasks of shop-web");
+    world.root([change("dev", |change| change.is_suspended = Some(true))]);
+    let decision = decisions(&world).remove(0);
+    assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started it"));
+    world.root([Action::EndCanary(Box::new(decision))]);
+    assert_eq!(world.state.secrets().get(id).unwrap().current(), 1);
+    assert_eq!(world.state.canary_authors().count(), 0);
+}
+
+#[test]
+fn a_task_with_many_grants_counts_as_several_and_a_service_without_tasks_as_one() {
+    let tasks = |replicas, grants| {
+        let spec = ServiceSpec { replicas, ..reading("shop-big", &vec!["shop-db"; grants]) };
+        shop().state.growth(&create(spec)).tasks
+    };
+    assert_eq!([tasks(0, 1), tasks(100, 10)], [1, 100]);
+    assert!(tasks(100, 1_000) > 1_000, "{}", tasks(100, 1_000));
+}
+
+#[test]
+fn a_change_costs_more_with_its_objects_and_with_those_who_hold_them() {
+    let state = shop().state;
+    let rotate = |name| {
+        Action::Rotate(Class::Secret, vec![NewVersion { id: id_of(name), ..new_version(0, 2) }])
+    };
+    let many = Action::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]);
+    let actions = [secret("shop-new"), rotate("shop-db"), many, create(reading("shop-new", &[]))];
+    assert_eq!(actions.map(|action| state.cost(&action)), [1, 5, COST_MAX, COST_MAX]);
+}
+
+#[test]
+fn the_room_for_an_automatic_rollback_stays_taken_until_the_update_is_over() {
+    let (mut world, id) = (shop(), id_of("shop-web"));
+    world.root([update(ServiceSpec { replicas: 10_000, ..reading("shop-web", &["shop-db"]) })]);
+    let mut small = reading("shop-web", &["shop-key"]);
+    small.update.on_failure = FailureAction::Rollback;
+    world.by("ci", update(small)).unwrap();
+    let since = world.state.index();
+    let has_room = |world: &World| {
+        let (own, team) = (Growth { memory_bytes: 0, tasks: 1 }, Names::parse("shop-*").unwrap());
+        world.state.refuse_past_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
+    };
+    assert!(!has_room(&world));
+    world.root([Action::ChangeTasks(vec![TaskChange::Turn(id.into(), since, Turn::Finish)])]);
+    assert!(has_room(&world));
 }

@@ -1,0 +1,74 @@
+//! Estimates how long a command takes to store and to apply.
+//!
+//! Commands are applied one after the other, so an expensive one delays all that follow. The
+//! estimate limits how much one caller may have in that queue, and decides which commands are
+//! applied on another thread. It never changes an outcome.
+
+use super::State;
+use crate::access::Step;
+use crate::command::Action;
+use crate::id::ObjectId;
+
+/// The highest cost. One unit is about as much as creating a small secret.
+pub const COST_MAX: u16 = 256;
+const BYTES_PER_UNIT: u64 = 4 << 10;
+/// Tasks that are looked at, or values that are named, for one unit.
+const ITEMS_PER_UNIT: usize = 16;
+/// A service may have a thousand grants.
+const UNITS_PER_SERVICE: usize = 4;
+
+impl State {
+    /// Returns the cost of an action, from 1 to [`COST_MAX`]. It stops counting there.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the others are small, or only root gives them"
+    )]
+    pub fn cost(&self, action: &Action) -> u16 {
+        let bytes = || {
+            usize::try_from(self.growth(action).memory_bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX)
+        };
+        let of_values = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
+        let units = match action {
+            Action::Create(_, objects) => objects.len().saturating_add(bytes()),
+            Action::Rotate(..) => of_values().saturating_add(bytes()),
+            Action::Activate(..)
+            | Action::Rollback(..)
+            | Action::Remove(..)
+            | Action::DestroyVersion(..)
+            | Action::EndCanary(_) => of_values(),
+            Action::Read(versions) => versions.len() / ITEMS_PER_UNIT,
+            Action::ChangeTasks(changes) => changes.len().saturating_mul(UNITS_PER_SERVICE),
+            Action::ReportTasks(_, reports) => {
+                let held = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
+                sum(held.map(|held| (held / ITEMS_PER_UNIT).max(1)))
+            }
+            Action::Update(..)
+            | Action::UpdateNode(_)
+            | Action::CreateService(..)
+            | Action::UpdateService(_)
+            | Action::RollbackService(..)
+            | Action::RemoveService(_)
+            | Action::Access(Step::Apply(_)) => usize::MAX,
+            _ => 1,
+        };
+        u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
+    }
+
+    /// Changing a value looks at the services and tasks that have it; for a template, at all.
+    fn cost_of_value(&self, id: ObjectId) -> usize {
+        if self.any_value(id).is_some_and(|object| object.is_template) {
+            return usize::MAX;
+        }
+        let services = self.services_granted(id).map(|_| UNITS_PER_SERVICE);
+        let tasks = self.holders(id).map(|holder| {
+            usize::try_from(holder.tasks).unwrap_or(usize::MAX).div_ceil(ITEMS_PER_UNIT)
+        });
+        sum(services.chain(tasks).chain([1]))
+    }
+}
+
+/// Adds up costs until they reach the highest.
+fn sum(mut costs: impl Iterator<Item = usize>) -> usize {
+    let most = usize::from(COST_MAX);
+    costs.try_fold(0, |sum, cost| cost.checked_add(sum).filter(|sum| *sum < most)).unwrap_or(most)
+}

@@ -1,0 +1,32 @@
+//! Finds tasks that were told to stop and have not: a service may give them days.
+
+use std::collections::BTreeSet;
+
+use super::State;
+use crate::limits::TASK_STOPPING_NS;
+use crate::task::{Task, TaskState};
+use crate::time::Timestamp;
+
+impl State {
+    /// Returns the stopping tasks of a service. One that was removed is known only by its full ID.
+    pub fn stopping_tasks(&self, reference: &str) -> Vec<&Task> {
+        let found = self.services.find(reference).ok().map(|service| service.id);
+        let is_meant = |task: &Task| match self.services.get(task.service.object()) {
+            Some(service) => Some(service.id) == found && task.desired > TaskState::Running,
+            None => task.service.as_str() == reference,
+        };
+        let tasks = self.tasks.iter().map(AsRef::as_ref);
+        tasks.filter(|task| !task.status.state.has_ended() && is_meant(task)).collect()
+    }
+
+    /// Returns the services with a task that has been stopping for long, on a node that is up.
+    pub(super) fn slow_to_stop(&self, now: Timestamp) -> Vec<String> {
+        let slow = self.tasks.iter().filter(|task| {
+            task.stopping_since.is_some_and(|since| since.plus(TASK_STOPPING_NS) < now)
+                && !task.status.state.has_ended()
+                && self.is_ready(task.node)
+        });
+        let names: BTreeSet<_> = slow.map(|task| self.holder_name(task.service)).collect();
+        names.into_iter().collect()
+    }
+}
