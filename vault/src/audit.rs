@@ -4,17 +4,20 @@
 //! written together, a second later at most. Values never come here.
 //!
 //! Records go into three chains (`chain`), so that a flood of one kind pushes out none of another. What one caller asks for again
-//! and again takes few records (`aggregate`). All reading is by pages from the disk, also that of followers and of sinks.
+//! and again takes few records (`aggregate`), and a full log keeps a share for each caller (`rescue`). All reading is by pages from the disk, also that of followers and of sinks.
 
 mod aggregate;
 mod chain;
+mod files;
 mod filter;
 mod keeper;
 mod record;
 mod refusal;
+mod rescue;
 pub mod secret_access;
 mod sink;
 mod summary;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,17 +34,18 @@ use vault_core::command::Outcome;
 use vault_core::id::ObjectId;
 use vault_core::places::LimitKey;
 
-use crate::os::{counted_as, simulation};
-use crate::storage::folder::Folder;
-use crate::storage::log::{self, Fault, LogError, LogKey, MarkFile};
+use crate::os::{counted_as, fail_stop, simulation};
+use crate::storage::log::{self, Fault, LogError, LogKey};
 use crate::storage::watch::Pulse;
 
 pub use chain::Chain;
+use files::{Files, Home, Opened};
 pub use filter::{Filter, OPEN_CALL, Page, Span};
-use keeper::{Keeper, Waiting};
+use keeper::{Keeper, Running};
 pub use record::{Record, Removed};
 pub(crate) use refusal::code_of;
 pub use sink::Sink;
+use waiting::Waiting;
 
 /// How long records are kept, unless the daemon is told otherwise.
 pub const KEEP_DAYS_DEFAULT: u64 = 365;
@@ -90,12 +94,10 @@ pub struct Audit(Option<Arc<Shared>>);
 struct Shared {
     waiting: Arc<Waiting>,
     thread: Option<JoinHandle<()>>,
-    chains: [Arc<Chain>; 3],
-    /// For each chain: log entries up to this index are recorded already.
-    exported: [u64; 3],
-    folder: Arc<dyn Folder>,
-    settings: Settings,
-    sinks: Mutex<sink::Sinks>,
+    opened: Arc<Opened>,
+    /// The writers of the three logs. They are watched before they exist.
+    pulses: [Pulse; 3],
+    keep_secs: u64,
 }
 
 impl Drop for Shared {
@@ -115,7 +117,8 @@ impl Audit {
         Self(None)
     }
 
-    /// Reads the files in a folder and starts the writer. Changes are in the folder itself, where all records once were.
+    /// Reads the files in a folder, and starts the writer and the sinks. A large audit is read in
+    /// the background: meanwhile records wait in memory, and readers and snapshots wait for them.
     pub fn open(
         place: log::Place,
         key: &LogKey,
@@ -126,97 +129,91 @@ impl Audit {
             // Its writer is a thread, and what it keeps is not what a simulation is about.
             return Ok(Self::none());
         }
-        let failed = |call| move |source| LogError::Io { call, file: "audit".into(), source };
-        let folder = Arc::clone(&place.folder);
-        let mut exported = [0; 3];
-        let mut note = |record: &Record| {
-            let own =
-                Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
-            own.for_each(|(_, index)| *index = record.index.max(*index));
-        };
-        let changes = Chain::open(place, key.clone(), fault, &mut note)?;
-        let mut beside = |log: Log| {
-            let mark =
-                MarkFile { folder: Arc::clone(&folder), name: format!("{}.mark", log.name()) };
-            let place =
-                log::Place { folder: folder.folder(log.name()).map_err(failed("opening"))?, mark };
-            let context = [&key.context, log.name().as_bytes()].concat();
-            Chain::open(place, LogKey { context, ..key.clone() }, fault, &mut note)
-        };
-        let writers = [changes, beside(Log::Reads)?, beside(Log::Calls)?];
-        let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
-        let waiting = Arc::new(Waiting::default());
-        let keeper = Keeper { writers, waiting: Arc::clone(&waiting), settings: settings.clone() };
-        let spawned = std::thread::Builder::new().name("audit".into()).spawn(move || keeper.run());
-        let (thread, sinks) =
-            (Some(spawned.map_err(failed("starting the writer of"))?), Mutex::default());
-        Ok(Self(Some(Arc::new(Shared {
-            waiting,
-            thread,
-            chains,
-            exported,
-            folder,
-            settings,
-            sinks,
-        }))))
+        let home = Home { place, key: key.clone(), fault, pulses: Default::default() };
+        let is_large = home.is_large()?;
+        Self::start(home, settings, is_large.then_some(|| ()))
     }
 
-    /// Begins to copy records to the sinks of its settings.
-    pub fn start_sinks(&self) -> io::Result<()> {
-        let Some(shared) = &self.0 else { return Ok(()) };
-        *shared.sinks.lock() = sink::start(shared)?;
-        Ok(())
+    /// With `in_background`, the files are read by the writer's thread, after it has called that.
+    fn start(
+        home: Home,
+        settings: Settings,
+        in_background: Option<impl FnOnce() + Send + 'static>,
+    ) -> Result<Self, LogError> {
+        let (waiting, opened) = (Arc::<Waiting>::default(), Arc::<Opened>::default());
+        let (pulses, keep_secs) = (home.pulses.clone(), settings.keep_secs);
+        let running = Running { waiting: Arc::clone(&waiting), opened: Arc::clone(&opened) };
+        let builder = std::thread::Builder::new().name("audit".into());
+        let spawned = if let Some(first) = in_background {
+            builder.spawn(move || {
+                first();
+                match Keeper::open(home, settings, running) {
+                    Ok(keeper) => keeper.run(),
+                    Err(error) => fail_stop::after_audit_unreadable(&error),
+                }
+            })
+        } else {
+            let keeper = Keeper::open(home, settings, running)?;
+            builder.spawn(move || keeper.run())
+        };
+        let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
+        Ok(Self(Some(Arc::new(Shared { waiting, thread, opened, pulses, keep_secs }))))
+    }
+
+    /// Returns the files if they have been read.
+    fn files(&self) -> Option<&Files> {
+        self.0.as_ref()?.opened.get()
     }
 
     /// How each sink does.
     pub fn sinks(&self) -> Vec<SinkFacts> {
-        let Some(shared) = &self.0 else { return Vec::new() };
-        shared.sinks.lock().all.iter().map(|sink| sink.facts(&shared.chains)).collect()
+        let Some(files) = self.files() else { return Vec::new() };
+        files.sinks.all.iter().map(|sink| sink.facts(&files.chains)).collect()
     }
 
     /// Has every sink write a checkpoint. One that is behind gets the newest alone.
     pub fn tell_sinks(&self, checkpoint: &str) {
-        let Some(shared) = &self.0 else { return };
-        shared.sinks.lock().all.iter().for_each(|sink| sink.tell(checkpoint));
+        self.files().iter().flat_map(|files| &files.sinks.all).for_each(|one| one.tell(checkpoint));
     }
 
     /// How long records are kept.
     pub fn keep_secs(&self) -> u64 {
-        self.0.as_ref().map_or(0, |shared| shared.settings.keep_secs)
+        self.0.as_ref().map_or(0, |shared| shared.keep_secs)
     }
 
-    /// One of its chains, for reading.
+    /// One of its chains, for reading. Blocks until the files have been read.
     pub fn chain(&self, log: Log) -> Option<&Chain> {
-        Some(log.of(&self.0.as_ref()?.chains).as_ref())
+        Some(log.of(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
     }
 
-    fn chains(&self) -> impl Iterator<Item = &Arc<Chain>> {
-        self.0.iter().flat_map(|shared| &shared.chains)
+    /// Returns the records that were rescued when a log was full, if it ever was. Blocks likewise.
+    pub fn rescued(&self, log: Log) -> Option<&Chain> {
+        log.of(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
     }
 
     /// Whether its writers are at the disk.
     pub fn pulses(&self) -> Vec<(&'static str, Pulse)> {
-        let pulses = self.chains().map(|chain| chain.pulse.clone());
+        let pulses = self.0.iter().flat_map(|shared| shared.pulses.clone());
         ["audit", "audit/reads", "audit/calls"].into_iter().zip(pulses).collect()
     }
 
     /// What comes next stands under the newest disk key.
     pub fn renew(&self) {
-        self.chains().for_each(|chain| chain.renewal.order());
+        self.0.iter().for_each(|shared| shared.opened.renew());
     }
 
-    /// The oldest disk key that any of its files is under.
+    /// The oldest disk key that any of its files is under. Until they are read, that may be any.
     pub fn oldest_disk_key(&self) -> Option<usize> {
-        self.chains().filter_map(|chain| chain.oldest_disk_key()).min()
+        let Some(files) = self.0.as_ref()?.opened.get() else { return Some(0) };
+        files.all_chains().filter_map(|chain| chain.oldest_disk_key()).min()
     }
 
     /// Records applied commands, each once: entries that are applied again after a restart are known.
     pub fn written(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
-        let fresh = records.into_iter().filter(|one| one.index > *one.log().of(&shared.exported));
         let key = |record: &Record| (record.outcome != 0).then(|| counted_for(record)).flatten();
-        shared
-            .push(fresh.flat_map(Record::split).map(|record| Called { key: key(&record), record }));
+        let records = records.into_iter().flat_map(Record::split);
+        shared.push(records.map(|record| Called { key: key(&record), record }));
     }
 
     /// The code that the audit keeps of an outcome.
@@ -266,7 +263,7 @@ impl Shared {
     /// What may wait is bounded: past it the caller waits, and nothing is lost.
     fn push(&self, calls: impl IntoIterator<Item = Called>) {
         if self.waiting.push(calls).is_err() {
-            crate::os::fail_stop::after_audit_ended();
+            fail_stop::after_audit_ended();
         }
     }
 }

@@ -48,9 +48,6 @@ async fn main() -> Result<()> {
     let cofferd = std::path::absolute(args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")))?;
     let mut daemon = Daemon::found(&cofferd, &std::path::absolute(&args.dir)?).await?;
     daemon.end(Signal::TERM)?;
-    fill(&daemon.state_dir(), args.records)?;
-    let begun = Instant::now();
-    daemon.start_again()?;
     let socket = daemon.socket();
     let coffer = |line: &str| -> Result<(f64, usize)> {
         let begun = Instant::now();
@@ -62,19 +59,30 @@ async fn main() -> Result<()> {
         }
         Ok((begun.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout).lines().count()))
     };
-    while let Err(error) = coffer("audit -n 1") {
-        if begun.elapsed().as_secs() > 600 {
-            return Err(error);
+    let succeeds = async |line: &str, begun: Instant| loop {
+        match coffer(line) {
+            Ok(_) => return Ok(begun.elapsed().as_secs_f64()),
+            Err(error) if begun.elapsed().as_secs() > 600 => return Err(error),
+            Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
         }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    };
     let mut table = Table::new(&["what", "seconds", "lines", "target"]);
-    table.row(vec![
-        json!("a start"),
-        json!(begun.elapsed().as_secs_f64()),
-        json!(null),
-        json!(null),
-    ]);
+    let begun = Instant::now();
+    daemon.start_again()?;
+    let empty = succeeds("secret create --generate 16 one", begun).await?;
+    daemon.end(Signal::TERM)?;
+    fill(&daemon.state_dir(), args.records)?;
+    let begun = Instant::now();
+    daemon.start_again()?;
+    let full = succeeds("secret create --generate 16 two", begun).await?;
+    let readable = succeeds("audit -n 1", begun).await?;
+    for (what, seconds, target) in [
+        ("a start and a write, without records", empty, None),
+        ("a start and a write", full, Some(empty + 2.0)),
+        ("a start and a question", readable, None),
+    ] {
+        table.row(vec![json!(what), json!(seconds), json!(null), json!(target)]);
+    }
     let one = secret(77);
     for line in [
         "audit".to_owned(),

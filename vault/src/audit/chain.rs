@@ -38,7 +38,6 @@ pub struct Chain {
     reader: LogReader,
     folder: Arc<dyn Folder>,
     key: LogKey,
-    pub(super) pulse: Pulse,
     pub(super) renewal: Renewal,
 }
 
@@ -120,7 +119,7 @@ impl Chain {
     pub(super) fn open(
         place: log::Place,
         key: LogKey,
-        fault: fn(&Fault),
+        (fault, pulse): (fn(&Fault), Pulse),
         show: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let (entropy, fault) =
@@ -133,12 +132,16 @@ impl Chain {
             index.add(number_at(position), record.as_ref());
             record.as_ref().inspect(|record| show(record));
         };
-        let (recovered, log) =
-            log::open_with(place, key.clone(), OPTIONS, Chance { entropy, fault }, &mut visit)?;
+        let (recovered, log) = log::open_with(
+            place,
+            key.clone(),
+            OPTIONS,
+            Chance { entropy, fault, pulse },
+            &mut visit,
+        )?;
         index.drop_up_to(recovered.purged.map_or(0, number_at));
-        let (reader, pulse, renewal) = (log.reader(), log.pulse(), log.renewal());
-        let chain =
-            Arc::new(Self { index: Mutex::new(index), reader, folder, key, pulse, renewal });
+        let (reader, renewal) = (log.reader(), log.renewal());
+        let chain = Arc::new(Self { index: Mutex::new(index), reader, folder, key, renewal });
         Ok(Writer { chain, log })
     }
 
@@ -149,6 +152,17 @@ impl Chain {
     /// The number of the last record.
     pub fn last(&self) -> u64 {
         self.index.lock().links.head.number
+    }
+
+    /// Returns the numbers of the records that are kept.
+    pub(super) fn numbers(&self) -> RangeInclusive<u64> {
+        let index = self.index.lock();
+        index.dropped + 1..=index.links.head.number
+    }
+
+    pub(super) fn records(&self, numbers: RangeInclusive<u64>) -> io::Result<Vec<Record>> {
+        let read = self.read(numbers)?.into_iter();
+        Ok(read.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
     }
 
     /// The next records that match.

@@ -49,6 +49,11 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
+    /// Returns the page of a log without records.
+    pub(crate) fn empty(span: Span) -> Self {
+        Self::begin(span, (1, Timestamp::default()), 0)
+    }
+
     /// One that has looked at nothing yet, of a log that holds these numbers.
     pub(super) fn begin(span: Span, (first, first_at): (u64, Timestamp), last: u64) -> Self {
         let next = if span.is_backwards {

@@ -1,138 +1,83 @@
-//! What waits to be written, and the thread that writes it and drops what is too old. Whoever calls adds a record under a lock;
-//! the thread is woken once for all that comes within the time that records may wait.
+//! The thread that reads the logs at a start, writes what waits, and drops what is too old.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
 use vault_core::audit::{DAY_SECS, Log};
 
-use super::aggregate::Aggregator;
 use super::chain::Writer;
-use super::{Called, Record, Settings};
+use super::files::{Files, Home, Opened, failed};
+use super::rescue::Rescue;
+use super::sink::{self, Source};
+use super::waiting::Waiting;
+use super::{Record, Settings};
 use crate::os::clock;
+use crate::storage::log::LogError;
 
-/// Records of calls that changed nothing wait at most this long to be written: the bound of their loss.
-const GATHER: Duration = Duration::from_secs(1);
-/// Or until so many wait.
-const GATHER_RECORDS: usize = 1_000;
-/// Records that may wait for the writer; past it, callers wait too.
-const QUEUE_MAX: usize = 65_536;
-/// Of the records that wait, so many are looked at for one that a new call repeats.
-const REPEATS_WITHIN: usize = 32;
 /// How often an idle audit looks for records that are too old. They stay as much longer, for clocks that differ.
 const EXPIRE_EVERY: Duration = Duration::from_hours(1);
 /// Calls that changed nothing take this part of what changes may.
 const CALLS_SHARE: u64 = 4;
 
-/// Who waits for the disk, and whether for counts that are held back, too.
-type Flush = (Sender<()>, bool);
-
-/// The audit's thread has ended.
-pub(super) struct Ended;
-
-/// What callers and the writing thread share.
-#[derive(Default)]
-pub(super) struct Waiting {
-    pending: Mutex<Pending>,
-    /// Tells the thread that there is something to do.
-    work: Condvar,
-    /// Tells callers that there is room again, or never will be.
-    room: Condvar,
+/// Tells everybody who waits when the writer's thread is gone, also after a panic.
+pub(super) struct Running {
+    pub waiting: Arc<Waiting>,
+    pub opened: Arc<Opened>,
 }
 
-#[derive(Default)]
-struct Pending {
-    /// What is not on its way to the disk yet.
-    records: Vec<Record>,
-    aggregator: Aggregator,
-    flushes: Vec<Flush>,
-    is_ending: bool,
-    has_ended: bool,
-}
-
-impl Waiting {
-    /// Leaves records to the thread.
-    pub(super) fn push(&self, calls: impl IntoIterator<Item = Called>) -> Result<(), Ended> {
-        let mut pending = self.pending.lock();
-        self.room.wait_while(&mut pending, |p| p.records.len() >= QUEUE_MAX && !p.has_ended);
-        if pending.has_ended {
-            return Err(Ended);
-        }
-        let (was_idle, now_secs) = (pending.is_idle(), clock::now().secs());
-        calls.into_iter().for_each(|called| pending.take(now_secs, called));
-        if was_idle && !pending.is_idle() || pending.is_urgent() {
-            self.work.notify_one();
-        }
-        Ok(())
-    }
-
-    /// Returns once everything recorded so far is on the disk.
-    pub(super) fn flush(&self, with_counts: bool) -> io::Result<()> {
-        let (sender, flushed) = mpsc::channel();
-        let mut pending = self.pending.lock();
-        if pending.has_ended {
-            drop(sender);
-        } else {
-            pending.flushes.push((sender, with_counts));
-            self.work.notify_one();
-        }
-        drop(pending);
-        flushed.recv().map_err(|_| io::Error::other("the audit has ended"))
-    }
-
-    /// Has the thread write what waits, and end.
-    pub(super) fn end(&self) {
-        self.pending.lock().is_ending = true;
-        self.work.notify_one();
-    }
-}
-
-impl Pending {
-    fn take(&mut self, now_secs: u64, Called { record, key }: Called) {
-        let record = record.cut();
-        let recent =
-            self.records.iter_mut().rev().take(if record.index == 0 { REPEATS_WITHIN } else { 0 });
-        match { recent }.find(|earlier| record.repeats(earlier)) {
-            Some(earlier) => earlier.times = earlier.times.saturating_add(record.times),
-            None => self.records.extend(self.aggregator.admit(now_secs, key, record)),
-        }
-    }
-
-    fn is_urgent(&self) -> bool {
-        self.is_ending || !self.flushes.is_empty() || self.records.len() >= GATHER_RECORDS
-    }
-
-    fn is_idle(&self) -> bool {
-        self.records.is_empty() && !self.is_urgent() && self.aggregator.is_empty()
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.opened.set(None);
+        self.waiting.close();
     }
 }
 
 /// What the writer's thread holds.
 pub(super) struct Keeper {
-    pub writers: [Writer; 3],
-    pub waiting: Arc<Waiting>,
-    pub settings: Settings,
-}
-
-impl Drop for Keeper {
-    /// Also after a panic: nobody waits for a thread that is gone.
-    fn drop(&mut self) {
-        let mut pending = self.waiting.pending.lock();
-        pending.has_ended = true;
-        pending.flushes.clear();
-        drop(pending);
-        self.waiting.room.notify_all();
-    }
+    writers: [Writer; 3],
+    /// Of the logs that have been full.
+    rescues: BTreeMap<Log, Rescue>,
+    home: Home,
+    settings: Settings,
+    running: Running,
 }
 
 impl Keeper {
-    pub(super) fn run(&self) {
+    /// Reads all logs, starts the sinks, and lets readers in.
+    pub(super) fn open(home: Home, settings: Settings, running: Running) -> Result<Self, LogError> {
+        let mut exported = [0; 3];
+        let mut note = |record: &Record| {
+            let own =
+                Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
+            own.for_each(|(_, index)| *index = record.index.max(*index));
+        };
+        let mut open = |log| home.open(log, &mut note);
+        let writers = [open(Log::Changes)?, open(Log::Reads)?, open(Log::Calls)?];
+        let (mut rescues, rescued) = (BTreeMap::new(), <[OnceLock<_>; 3]>::default());
+        for log in Log::ALL {
+            if home.has_rescued(log)? {
+                let rescue = Rescue::open(&home, log, room_of(log, &settings))?;
+                log.of(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+                rescues.insert(log, rescue);
+            }
+        }
+        let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
+        let (waiting, folder) = (Arc::clone(&running.waiting), Arc::clone(&home.place.folder));
+        let source = Source { chains: chains.clone(), waiting, folder };
+        let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
+        let sinks = sinks.map_err(failed("starting the sinks of"))?;
+        running.waiting.begin(exported);
+        running.opened.set(Some(Files { chains, rescued, sinks }));
+        Ok(Self { writers, rescues, home, settings, running })
+    }
+
+    pub(super) fn run(mut self) {
         loop {
-            let (records, flushes, is_ending) = self.next_round();
+            let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
             for log in Log::ALL {
                 let own: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
                 log.of(&self.writers).append(&own);
@@ -148,32 +93,41 @@ impl Keeper {
         }
     }
 
-    /// Waits for something to write, then for more of it, and takes it all.
-    fn next_round(&self) -> (Vec<Record>, Vec<Flush>, bool) {
-        let Waiting { pending, work, room } = &*self.waiting;
-        let mut pending = pending.lock();
-        work.wait_while_for(&mut pending, |p| p.is_idle(), EXPIRE_EVERY);
-        work.wait_while_for(&mut pending, |p| !p.is_urgent(), GATHER);
-        let all = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
-        // As many again are likely, and a list that grows is copied and wiped each time.
-        let next = Vec::with_capacity(pending.records.len().min(2 * GATHER_RECORDS));
-        let mut records = std::mem::replace(&mut pending.records, next);
-        records.extend(pending.aggregator.take(clock::now().secs(), all));
-        let (flushes, is_ending) = (std::mem::take(&mut pending.flushes), pending.is_ending);
-        drop(pending);
-        room.notify_all();
-        (records, flushes, is_ending)
-    }
-
-    fn expire(&self, log: Log) {
-        let (Settings { keep_secs, max_bytes, .. }, writer) =
-            (&self.settings, log.of(&self.writers));
+    fn expire(&mut self, log: Log) {
+        let (keep_secs, bytes) = (self.settings.keep_secs, room_of(log, &self.settings));
         let oldest_secs = clock::now().secs().saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
-        self.drop_records(log, writer.older_than(oldest_secs), || {
+        self.drop_records(log, log.of(&self.writers).older_than(oldest_secs), || {
             format!("older than {} days", keep_secs / DAY_SECS)
         });
-        let bytes = if log == Log::Calls { max_bytes / CALLS_SHARE } else { *max_bytes };
-        self.drop_records(log, writer.beyond(bytes), || format!("more than {} MiB", bytes >> 20));
+        let surplus = log.of(&self.writers).beyond(bytes);
+        if let Err(error) = self.rescue(log, surplus.clone(), oldest_secs) {
+            // The log has to stay within its size all the same.
+            tracing::error!(log = log.name(), %error, "cannot rescue audit records from a full log");
+        }
+        self.drop_records(log, surplus, || format!("more than {} MiB", bytes >> 20));
+    }
+
+    fn rescue(
+        &mut self,
+        log: Log,
+        surplus: RangeInclusive<u64>,
+        oldest_secs: u64,
+    ) -> io::Result<()> {
+        let rescue = match self.rescues.entry(log) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
+            Entry::Vacant(place) => {
+                let opened = Rescue::open(&self.home, log, room_of(log, &self.settings));
+                place.insert(opened.map_err(io::Error::other)?)
+            }
+        };
+        if let Some(files) = self.running.opened.get() {
+            log.of(&files.rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+        }
+        if !surplus.is_empty() {
+            rescue.save(&log.of(&self.writers).chain, surplus)?;
+        }
+        rescue.expire(oldest_secs)
     }
 
     /// That changes or reads go is a record itself, and is on the disk first.
@@ -184,8 +138,17 @@ impl Keeper {
         }
         if log != Log::Calls {
             let text = format!("dropped records {first} to {last} of {}: {}", log.name(), why());
-            Log::Changes.of(&self.writers).append(&[&Record::notice(clock::now(), text)]);
+            notice(&self.writers, text);
         }
         log.of(&self.writers).drop_up_to(last);
     }
+}
+
+/// Writes a record about the audit itself, and returns once it is on the disk.
+fn notice(writers: &[Writer; 3], text: String) {
+    Log::Changes.of(writers).append(&[&Record::notice(clock::now(), text)]);
+}
+
+fn room_of(log: Log, settings: &Settings) -> u64 {
+    if log == Log::Calls { settings.max_bytes / CALLS_SHARE } else { settings.max_bytes }
 }

@@ -95,6 +95,11 @@ impl Record {
         Self::new(at, Actor::NOBODY, Some(Attribution { detail, ..Attribution::default() }))
     }
 
+    /// Whether it says that older records were dropped.
+    pub(super) fn is_drop_notice(&self) -> bool {
+        self.has_no_caller() && self.attribution.detail.starts_with("dropped records ")
+    }
+
     /// Whether the cluster did this by itself.
     pub fn has_no_caller(&self) -> bool {
         self.actor.call == 0 && self.outcome == 0

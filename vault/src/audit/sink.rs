@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use tonic::Code;
 use vault_core::audit::{DAY_SECS, Log, SinkFacts};
 
-use super::keeper::Waiting;
-use super::{Called, Chain, Filter, Record, Shared, Span};
+use super::waiting::Waiting;
+use super::{Called, Chain, Filter, Record, Span};
 use crate::os::clock;
 use crate::storage::folder::{self, Folder};
 
@@ -85,10 +85,9 @@ impl fmt::Display for Sink {
 }
 
 /// The sinks that run. Their threads end with this.
-#[derive(Default)]
 pub(super) struct Sinks {
     pub all: Vec<Arc<Progress>>,
-    _source: Option<Arc<Source>>,
+    _source: Arc<Source>,
 }
 
 /// How far one sink has come.
@@ -109,10 +108,10 @@ struct State {
 }
 
 /// What a sink's thread has of the audit. It does not keep the writer from ending.
-struct Source {
-    chains: [Arc<Chain>; 3],
-    waiting: Arc<Waiting>,
-    folder: Arc<dyn Folder>,
+pub(super) struct Source {
+    pub chains: [Arc<Chain>; 3],
+    pub waiting: Arc<Waiting>,
+    pub folder: Arc<dyn Folder>,
 }
 
 impl Source {
@@ -132,26 +131,24 @@ struct Batch {
 }
 
 /// Starts a thread for each sink. That one comes, goes or moves is a record.
-pub(super) fn start(shared: &Shared) -> io::Result<Sinks> {
-    let (waiting, folder) = (Arc::clone(&shared.waiting), Arc::clone(&shared.folder));
-    let source = Arc::new(Source { chains: shared.chains.clone(), waiting, folder });
+pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> io::Result<Sinks> {
+    let source = Arc::new(source);
     let mut started = Vec::new();
     for name in NAMES {
-        let sink = shared.settings.sinks.iter().find(|sink| sink.name() == name);
+        let sink = sinks.iter().find(|sink| sink.name() == name);
         let (file, now) = (cursor_file(name), sink.map(ToString::to_string));
-        let stored = shared.folder.read(&file).ok();
+        let stored = source.folder.read(&file).ok();
         let stored: Value =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let (before, mut cursor) =
             (stored["Sink"].as_str(), serde_json::from_value(stored["Cursor"].clone()).ok());
         if before != now.as_deref() {
             let [before, now] = [before, now.as_deref()].map(|sink| sink.unwrap_or("none"));
-            source.notice(format!("sink changed from {before} to {now}"));
-            shared.waiting.flush(false)?;
+            notice(format!("sink changed from {before} to {now}"));
             cursor = None;
             sink.map_or_else(
-                || shared.folder.remove(&file),
-                |sink| store(shared.folder.as_ref(), sink, None),
+                || source.folder.remove(&file),
+                |sink| store(source.folder.as_ref(), sink, None),
             )?;
         }
         let Some(sink) = sink else { continue };
@@ -162,7 +159,7 @@ pub(super) fn start(shared: &Shared) -> io::Result<Sinks> {
         std::thread::Builder::new().name("audit-sink".into()).spawn(move || own.run(&audit))?;
         started.push(progress);
     }
-    Ok(Sinks { all: started, _source: Some(source) })
+    Ok(Sinks { all: started, _source: source })
 }
 
 fn cursor_file(name: &str) -> String {

@@ -229,6 +229,60 @@ fn a_flood_of_reads_pushes_out_no_change_and_what_it_does_push_out_is_recorded()
     );
 }
 
+fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
+    for record in &mut records {
+        identity.clone_into(&mut record.attribution.identity);
+    }
+    records
+}
+
+#[test]
+fn one_identity_that_floods_a_log_evicts_no_record_of_another() {
+    for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
+        let (folder, mut audit) = (testing::folder(), Audit::none());
+        // Each round is more than the log holds, and the shares outlast a restart.
+        for first in [1, 301, 601] {
+            drop(audit);
+            let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
+            audit = open_at(folder.path(), settings).unwrap();
+            audit.written(by("alice", vec![record(call, first)]));
+            audit.written(by("mallory", large(call, first + 1..=first + 299)));
+            audit.flush().unwrap();
+        }
+        let of = |who: &str| {
+            let filter = Filter { who: vec![who.to_owned()], ..Filter::default() };
+            let rescued = audit.rescued(log).unwrap();
+            let records = all_pages(false, |span| rescued.page(&filter, span).unwrap());
+            records.into_iter().map(|record| record.index).collect::<Vec<_>>()
+        };
+        assert_eq!(of("alice"), [1, 301, 601]);
+        assert!((80..90).contains(&of("mallory").len()), "2 MiB: {}", of("mallory").len());
+        let all = all_pages(false, |span| {
+            audit.rescued(log).unwrap().page(&Filter::default(), span).unwrap()
+        });
+        assert!(!all.iter().any(Record::is_drop_notice));
+    }
+}
+
+#[test]
+fn a_large_audit_takes_records_while_it_is_read_and_writes_each_once() {
+    let folder = testing::folder();
+    open(&folder).written(vec![change(1)]);
+    let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
+    let home =
+        Home { place, key: key(), fault: |fault| panic!("{fault}"), pulses: Default::default() };
+    assert!(!home.is_large().unwrap());
+    (0..50).for_each(|n| std::fs::write(folder.path().join(format!("reads/{n}")), "").unwrap());
+    assert!(home.is_large().unwrap());
+    let (go_on, held_back) = std::sync::mpsc::channel::<()>();
+    let audit =
+        Audit::start(home, Settings::default(), Some(move || _ = held_back.recv())).unwrap();
+    audit.written(vec![change(1), change(2)]);
+    assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
+    drop(go_on);
+    assert_eq!(held(&audit, Log::Changes).iter().map(|one| one.index).collect::<Vec<_>>(), [1, 2]);
+}
+
 #[test]
 fn records_go_after_their_time_but_for_the_last_of_them() {
     let folder = testing::folder();

@@ -63,6 +63,11 @@ impl Files {
         if asked.log == OPENS {
             return Ok(page_to(secret_access::page(&self.opens, &filter, span)?, open_to));
         }
+        if let Some(log) = Log::parse_rescued(&asked.log) {
+            let page =
+                self.audit.rescued(log).map(|chain| chain.page(&filter, span)).transpose()?;
+            return Ok(page_to(page.unwrap_or_else(|| Page::empty(span)), record_to));
+        }
         let chain = Log::parse(&asked.log).and_then(|log| self.audit.chain(log));
         let chain = chain.ok_or_else(|| io::Error::other("there is no such log here"))?;
         if asked.sync {

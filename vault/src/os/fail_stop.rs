@@ -32,6 +32,16 @@ pub(crate) fn after_audit_ended() {
     simulation::end(70);
 }
 
+/// A large audit log is read after the start, and turned out to be damaged.
+pub(crate) fn after_audit_unreadable(error: &dyn std::error::Error) {
+    let error = crate::os::error_chain::chain(error);
+    tracing::error!(
+        error,
+        "the audit log cannot be read: exiting, so that nothing goes unrecorded"
+    );
+    simulation::end(74);
+}
+
 /// The disk does not take the step from a manager to a worker, whose other half is done.
 pub(crate) fn between_roles(error: &dyn std::error::Error) {
     let error = crate::os::error_chain::chain(error);

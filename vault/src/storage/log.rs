@@ -23,6 +23,7 @@ pub use writer::{Fault, LogWriter, Renewal, Submission};
 use std::sync::Arc;
 
 use super::folder::Folder;
+use super::watch::Pulse;
 
 /// How the log uses its disk.
 #[derive(Clone, Copy, Debug)]
@@ -75,13 +76,16 @@ pub fn open(
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     fault: Box<dyn FnOnce(Fault) + Send>,
 ) -> Result<(Recovered, LogWriter), LogError> {
-    open_with(place.into(), key, options, Chance { entropy, fault }, &mut |_, _| {})
+    let pulse = Pulse::default();
+    open_with(place.into(), key, options, Chance { entropy, fault, pulse }, &mut |_, _| {})
 }
 
 /// What the writer needs of the world besides its folder.
 pub struct Chance {
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     pub fault: Box<dyn FnOnce(Fault) + Send>,
+    /// Shows when the writer is waiting for the disk.
+    pub pulse: Pulse,
 }
 
 /// The same, and shows each entry while it is read: they need not all be in memory at once.
@@ -92,12 +96,12 @@ pub fn open_with(
     chance: Chance,
     visit: Visit<'_>,
 ) -> Result<(Recovered, LogWriter), LogError> {
-    let Chance { mut entropy, fault } = chance;
+    let Chance { mut entropy, fault, pulse } = chance;
     let (recovered, tail) = recover::recover(&place, &key, options.keep_bytes, visit)?;
     let mark = place.mark.renew(&key, tail.last_number, entropy());
     let mark = mark.map_err(|source| error::io_error("marking", &place.mark.name, source))?;
     let folder = place.folder;
-    let start = writer::Start { folder, key, options, entropy, fault, tail, mark };
+    let start = writer::Start { folder, key, options, entropy, fault, tail, mark, pulse };
     Ok((recovered, LogWriter::start(start)?))
 }
 

@@ -9,9 +9,7 @@ use super::*;
 fn with_sink(folder: &TestFolder, sink: Option<Sink>) -> Audit {
     let settings =
         Settings { max_bytes: 4 << 20, sinks: sink.into_iter().collect(), ..Settings::default() };
-    let audit = open_at(folder.path(), settings).unwrap();
-    audit.start_sinks().unwrap();
-    audit
+    open_at(folder.path(), settings).unwrap()
 }
 
 fn wait_until(what: &str, condition: impl Fn() -> bool) {

@@ -95,13 +95,13 @@ pub(super) struct Start {
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     pub tail: Tail,
     pub mark: Mark,
+    pub pulse: Pulse,
 }
 
 impl LogWriter {
     pub(super) fn start(start: Start) -> Result<Self, LogError> {
-        let Start { folder, key, options, entropy, fault, tail, mark } = start;
+        let Start { folder, key, options, entropy, fault, tail, mark, pulse } = start;
         let reader = LogReader::new(Arc::clone(&folder), key.clone(), tail.index.clone());
-        let pulse = Pulse::default();
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
         let state = Opening {

@@ -72,6 +72,12 @@ impl Source {
         format!("{}/{log}", holder.name())
     }
 
+    /// Whether it has rescued records and is read to its end. What is rescued later was in the
+    /// reader's other logs, and must not be shown again.
+    fn is_used_up(&self) -> bool {
+        Log::parse_rescued(self.log).is_some() && self.is_done && self.buffer.is_empty()
+    }
+
     /// The number of the next record that comes out of it.
     fn position(&self) -> Option<u64> {
         self.buffer.front().map(|record| record.number).or(self.next)
@@ -175,7 +181,8 @@ impl Merge {
         let place = self.peek(nodes).await?;
         let source = self.sources.get_mut(place)?;
         let record = source.buffer.pop_front()?;
-        let (source, log) = (source.holder.name().to_owned(), source.log.to_owned());
+        let log = Log::parse_rescued(source.log).map_or(source.log, Log::name).to_owned();
+        let source = source.holder.name().to_owned();
         if let Some(digest) = self.digest(&record) {
             self.seen.insert(digest);
             self.seen_in_order.push_back(digest);
@@ -265,6 +272,7 @@ impl Merge {
         let number = |source: &Source| {
             Some((Source::key(&source.holder, source.log), source.position()?.saturating_sub(1)))
         };
-        v1::AuditCursor { numbers: self.sources.iter().filter_map(number).collect() }
+        let sources = self.sources.iter().filter(|source| !source.is_used_up());
+        v1::AuditCursor { numbers: sources.filter_map(number).collect() }
     }
 }

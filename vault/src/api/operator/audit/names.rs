@@ -112,10 +112,10 @@ impl Names {
             if found.len() >= most || self.silent.contains(&holder) {
                 continue;
             }
-            let mut merge = Merge::backwards(vec![
-                Source::new(holder.clone(), Log::Changes.name(), filter.clone(), None)
-                    .without_sync(),
-            ]);
+            let logs = [Log::Changes.name(), Log::Changes.rescued_name()];
+            let source =
+                |log| Source::new(holder.clone(), log, filter.clone(), None).without_sync();
+            let mut merge = Merge::backwards(logs.map(source).into());
             while found.len() < most
                 && let Some(record) = merge.next(nodes).await
             {

@@ -68,7 +68,9 @@ impl Query {
         let mut query =
             Self { nodes, names, merge, only, logs, filter, limit, follow: asked.follow };
         query.merge.told = query.blind_spots().into_iter().map(Answer::Notice).collect();
-        query.find_sources(&asked.after.unwrap_or_default().numbers.into_iter().collect());
+        let after = asked.after.unwrap_or_default().numbers.into_iter().collect();
+        query.find_sources(&after);
+        query.add_rescued(&after);
         Ok(query)
     }
 
@@ -108,6 +110,19 @@ impl Query {
                 self.merge.sources.push(source);
             }
         }
+    }
+
+    /// Adds the rescued records of each log, for the first round alone. A cursor names them for as
+    /// long as some are left to read.
+    fn add_rescued(&mut self, after: &BTreeMap<String, u64>) {
+        let rescued = |source: &Source| {
+            let log = Log::parse(source.log)?.rescued_name();
+            let number = after.get(&Source::key(&source.holder, log)).copied();
+            (after.is_empty() || number.is_some())
+                .then(|| Source::new(source.holder.clone(), log, self.filter.clone(), number))
+        };
+        let sources: Vec<_> = self.merge.sources.iter().filter_map(rescued).collect();
+        self.merge.sources.extend(sources);
     }
 
     /// Stops reading once the reader has gone. A slow one does not keep a manager from ending.
