@@ -280,7 +280,8 @@ impl Agent {
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
         // Only a new task is confined by these ports.
         let (here, node_ports) = (self.here.clone(), Vec::new());
-        let charge = setup.budget.open(facts.as_ref().map_or("", |facts| &facts.service_name));
+        let (team, service) = facts.as_ref().map_or(("", ""), |one| (&one.team, &one.service_name));
+        let charge = setup.budget.open(team, service);
         run::Job { task, spec, facts, setup, reports, lent, charge, here, node_ports, containers }
     }
 

@@ -32,6 +32,7 @@ mod secrets;
 mod services;
 pub mod stored_certificates;
 mod tokens;
+mod turns;
 
 use std::io;
 use std::path::Path;
@@ -83,6 +84,7 @@ use node_sessions::Sessions;
 use peer_probe::Probes;
 use rate_limit::RateLimits;
 use reports::Reports;
+use turns::Turns;
 
 pub use crate::storage::diskkey::Locked;
 pub use access::{AccessError, Guess, ReadValue};
@@ -218,6 +220,7 @@ pub struct Manager {
     memory_budget: u64,
     prefix_share: u8,
     under_way: UnderWay,
+    turns: Turns,
     meters: Arc<Meters>,
     sessions: Sessions,
     renewals: Mutex<Renewals>,
@@ -269,7 +272,6 @@ impl Manager {
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
         let log_place = log::Place { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
         let audit = audit::open(&folder, &log_key, limits.audit)?;
-        audit.start_sinks().map_err(io(AUDIT))?;
         let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));
         let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
         let consensus = Consensus::start(Start {
@@ -301,6 +303,7 @@ impl Manager {
             memory_budget,
             prefix_share,
             under_way: UnderWay::default(),
+            turns: Turns::default(),
             meters,
             sessions: Sessions::default(),
             renewals: Mutex::default(),
@@ -440,13 +443,25 @@ impl Manager {
         // The level only rises: what a view allows stays allowed.
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
+        // Counted first, so that what waits for its turn is within the caller's share of memory.
+        let _counted = self.require_budget(context.actor.as_ref(), &action)?;
+        let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
+            Some(key) => {
+                let cost = self.consensus.with_state(|state| state.cost(&action));
+                Some(self.turns.take(key, cost).await)
+            }
+            None => None,
+        };
         let RequestContext { actor, request, audited } = context;
-        let _counted = self.require_budget(actor.as_ref(), &action)?;
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let command = Command { at: self.now(), request, actor, action };
         // Boxed: it would be most of every future that changes something.
-        let (index, outcome) = Box::pin(self.consensus.propose(command)).await?;
+        let proposed = Box::pin(self.consensus.propose(command)).await;
+        if let Some(turn) = turn {
+            turn.finish();
+        }
+        let (index, outcome) = proposed?;
         if let Some(audited) = audited {
             audited.is_logged.store(true, Ordering::Relaxed);
         }
@@ -468,7 +483,9 @@ impl Manager {
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
         let judge = || {
             let (actor, now) = (context.actor.as_ref(), self.now());
-            self.consensus.with_state(|state| state.judge(&state.rights(actor, now), action, now))
+            // A view, because no entry is applied while the state is locked, and this can take long.
+            let state = self.consensus.view().state;
+            state.judge(&state.rights(actor, now), action, now)
         };
         if context.actor.is_none() || judge().is_ok() {
             return Ok(());

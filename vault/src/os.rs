@@ -11,6 +11,7 @@ pub(crate) mod fail_stop;
 pub(crate) mod login_user;
 pub(crate) mod oom;
 pub(crate) mod pace;
+pub(crate) mod per_key;
 pub(crate) mod poll_limiter;
 pub(crate) mod port_holder;
 pub(crate) mod rootless;

@@ -90,7 +90,8 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let about = task.service_annotations.clone().unwrap_or_default();
     let (service_name, slot) = (about.name, task.slot);
     let known = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(about.labels).ok());
-    let facts = known.map(|(service, labels)| Facts { service, service_name, labels, slot });
+    let team = task.coffer_team.clone();
+    let facts = known.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
     let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
     Ok(Assignment {
         spec,

@@ -314,6 +314,14 @@ impl DeliveredDirectory {
         system.admit(id, inside.clone()).map_err(io::Error::other)
     }
 
+    pub(super) fn old_bytes(&self) -> usize {
+        match &self.backend {
+            FileBackend::Memory(files) => files.old_bytes(),
+            FileBackend::Shared(system, id) => system.old_bytes(*id),
+            FileBackend::Alone(own) => own.system().old_bytes(own.alone.id),
+        }
+    }
+
     /// Makes the files unreadable, also through descriptors that are open.
     pub(super) fn revoke(&self) {
         match &self.backend {

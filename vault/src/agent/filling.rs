@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use vault_core::assignment::Facts;
 use vault_core::id::TaskId;
 use vault_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
@@ -17,6 +16,7 @@ use vault_core::versioned::Class;
 use vault_memory::{GuardError, Guarded};
 
 use super::work::Value;
+use crate::os::simulation::blocking_or_never;
 
 /// This node, as templates name it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,16 +95,11 @@ impl Recipient {
             }
         }
         let turn = EXPENSIVE.acquire().await;
-        let filled = spawn_blocking(move || {
+        blocking_or_never(move || {
             let _turn = turn;
             fill(&self.filler(Effort::default()))
-        });
-        match filled.await.map_err(tokio::task::JoinError::try_into_panic) {
-            Ok(filled) => filled,
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down.
-            Err(Err(_)) => std::future::pending().await,
-        }
+        })
+        .await
     }
 }
 
@@ -225,7 +220,8 @@ mod tests {
         };
         let labels = Labels::parse(BTreeMap::new()).unwrap();
         let service = ServiceId::from_entropy([4; 17]);
-        let facts = Facts { service, service_name: "web".to_owned(), labels, slot: 2 };
+        let facts =
+            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
         let here = Here { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
         let (spec, facts) = (Arc::new(spec), Some(Arc::new(facts)));

@@ -231,8 +231,9 @@ impl Record {
 }
 
 fn facts_to(facts: &Facts) -> wire::TaskFacts {
-    let Facts { service, service_name, labels, slot } = facts;
+    let Facts { service, service_name, labels, slot, team } = facts;
     wire::TaskFacts {
+        team: team.clone(),
         service: service.to_string(),
         service_name: service_name.clone(),
         labels: labels.as_map().clone(),
@@ -241,10 +242,10 @@ fn facts_to(facts: &Facts) -> wire::TaskFacts {
 }
 
 fn facts_from(facts: wire::TaskFacts) -> io::Result<Facts> {
-    let wire::TaskFacts { service, service_name, labels, slot } = facts;
+    let wire::TaskFacts { service, service_name, labels, slot, team } = facts;
     let service = ServiceId::parse(&service).map_err(io::Error::other)?;
     let labels = Labels::parse(labels).map_err(io::Error::other)?;
-    Ok(Facts { service, service_name, labels, slot })
+    Ok(Facts { service, service_name, labels, slot, team })
 }
 
 fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
@@ -345,7 +346,8 @@ mod tests {
         };
         let labels = Labels::parse(BTreeMap::from([("a".to_owned(), "b".to_owned())])).unwrap();
         let service = ServiceId::from_entropy([4; 17]);
-        let facts = Facts { service, service_name: "web".to_owned(), labels, slot: 2 };
+        let facts =
+            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
         let id = SubtreeId::from_random([1; 8]);
         let record = Record {
             spec: Arc::new(spec),

@@ -46,12 +46,16 @@ pub(super) enum Order {
     Revoke,
     /// To stop because all tasks of this node do.
     End,
+    /// To end at once, because an operator said so.
+    Kill,
 }
 
 impl Order {
     /// Returns the order for a task that runs here.
     pub(super) fn of(task: &Assignment) -> Self {
-        if task.desired == TaskState::Running && !task.reached.has_ended() {
+        if task.desired == TaskState::KILL {
+            Self::Kill
+        } else if task.desired == TaskState::Running && !task.reached.has_ended() {
             Self::Run
         } else if task.spec.is_some() {
             Self::Stop
@@ -62,7 +66,11 @@ impl Order {
 
     /// How long the task may take.
     fn grace_ns(self, stop: Stop) -> u64 {
-        if self == Self::End { stop.grace_ns.min(END_GRACE_MAX_NS) } else { stop.grace_ns }
+        match self {
+            Self::Run | Self::Stop | Self::Revoke => stop.grace_ns,
+            Self::End => stop.grace_ns.min(END_GRACE_MAX_NS),
+            Self::Kill => 0,
+        }
     }
 }
 
@@ -187,7 +195,7 @@ impl Job {
                 |versions: &TaskVersions| self.keep(versions, &delivered, init_pid, ties.as_ref());
             tokio::select! {
                 exit = running.wait() => break exit,
-                work = next_news(&mut works, id, &versions), if told < Order::Revoke => {
+                work = self.next_news(&mut works, &versions), if told < Order::Revoke => {
                     let signal = tokio::select! {
                         biased;
                         signal = self.deliver_again(work, &delivered, &mut versions, keep) => signal,
@@ -215,7 +223,7 @@ impl Job {
                         self.report(&versions);
                     }
                 }
-                order = next_order(&mut orders, told), if told < Order::End => {
+                order = next_order(&mut orders, told), if told < Order::Kill => {
                     if order == Order::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
@@ -311,20 +319,43 @@ impl Job {
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
     ) -> Option<Result<Begun, RunError>> {
-        let prepared = tokio::select! {
+        let preparing = async {
+            let start = self.charge.begin_start().await;
+            (start, self.prepare(newest(works, self.task, work), versions).await)
+        };
+        let (start, prepared) = tokio::select! {
             biased;
-            prepared = self.prepare(work, versions) => prepared,
             _ = next_order(orders, Order::Run) => return None,
+            prepared = preparing => prepared,
         };
         let starting = async { self.start(prepared?, versions, works).await };
         if self.spec.image.is_none() {
             return Some(starting.await);
         }
+        // Its image may take an hour to come.
+        drop(start);
         self.reports.prepares(self.task);
         tokio::select! {
             begun = starting => Some(begun),
             _ = next_order(orders, Order::Run) => None,
         }
+    }
+
+    /// Waits until something that was granted to the task changed, and then for the task's turn.
+    /// Never returns once the agent has ended.
+    async fn next_news(
+        &self,
+        works: &mut watch::Receiver<Arc<Work>>,
+        versions: &TaskVersions,
+    ) -> Arc<Work> {
+        let is_news = |work: &Arc<Work>| {
+            work.assignments.get(&self.task).is_some_and(|one| versions.is_news(one))
+        };
+        let Ok(work) = works.wait_for(is_news).await.map(|work| Arc::clone(&work)) else {
+            return std::future::pending().await;
+        };
+        self.charge.take_turn().await;
+        newest(works, self.task, work)
     }
 
     /// Tells the command to end.
@@ -403,18 +434,10 @@ async fn forget_once_said(supervisor: SupervisorClient, reports: Reports, id: Ta
     handed_over_task::forget(&supervisor, id);
 }
 
-/// Waits until something that was granted to the task changed. Never done once nobody says so any more.
-async fn next_news(
-    works: &mut watch::Receiver<Arc<Work>>,
-    task: TaskId,
-    versions: &TaskVersions,
-) -> Arc<Work> {
-    let of_task = |work: &Work| work.assignments.get(&task).map(|one| versions.is_news(one));
-    let changed = works.wait_for(|work| of_task(work) == Some(true)).await;
-    match changed.map(|work| Arc::clone(&work)) {
-        Ok(work) => work,
-        Err(_) => std::future::pending().await,
-    }
+/// Returns the latest assignments, unless a change of the node's role has emptied them.
+fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, earlier: Arc<Work>) -> Arc<Work> {
+    let latest = Arc::clone(&works.borrow());
+    if latest.assignments.contains_key(&task) { latest } else { earlier }
 }
 
 /// How the task is from now on. Never done once nobody asks any more.
@@ -438,7 +461,11 @@ async fn next_condition(
 
 /// What the agent says after it `told` something. To end, once it is gone.
 async fn next_order(orders: &mut watch::Receiver<Order>, told: Order) -> Order {
-    orders.wait_for(|order| *order > told).await.map_or(Order::End, |order| *order)
+    match orders.wait_for(|order| *order > told).await.map(|order| *order) {
+        Ok(order) => order,
+        Err(_) if told < Order::End => Order::End,
+        Err(_) => std::future::pending().await,
+    }
 }
 
 /// Reads a task's output into its ring until both streams have ended.

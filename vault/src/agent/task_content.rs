@@ -141,7 +141,7 @@ impl Job {
         let cost = self.open(&work.values, versions);
         // It may hold the manager, which a demotion closes.
         drop(work);
-        let files = async { self.files(cost?, versions).await }.await;
+        let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
         let changed = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
             next.mark_shown();

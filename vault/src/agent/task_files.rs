@@ -45,6 +45,11 @@ impl DeliveredFiles {
         self.configs.iter().try_for_each(|configs| configs.admit(inside))
     }
 
+    /// Returns the memory of revisions that the task has kept from before the previous one.
+    pub(super) fn old_bytes(&self) -> usize {
+        self.configs.iter().chain([&self.secrets]).map(DeliveredDirectory::old_bytes).sum()
+    }
+
     /// Takes all files away from a task that still runs.
     pub(super) fn revoke(&self) {
         self.secrets.revoke();

@@ -11,6 +11,7 @@ use vault_core::time::Timestamp;
 use vault_memory::Guarded;
 
 use crate::manager::{Manager, ValueError};
+use crate::os::throttle::Throttle;
 
 /// All of it at one moment.
 pub(crate) struct Work {
@@ -97,6 +98,7 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
             };
             let Some(view) = view else { return };
             seen = moment(&view.state);
+            let look = Throttle::begin();
             let assignments = view.state.assignments(manager.node_id());
             // A view that is held while waiting would keep all that it shows in memory.
             drop(view);
@@ -106,6 +108,11 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
                 *before = Arc::new(Work { assignments, values, is_told: true });
                 is_news
             });
+            // With thousands of tasks that keep changing, the agent's thread would do nothing else.
+            tokio::select! {
+                () = look.end().take() => {}
+                () = sender.closed() => return,
+            }
         }
     });
     works

@@ -144,7 +144,14 @@ impl<T: Message> Page<T> {
 
     /// Takes the next message, or says that the page is full: the message is then the next page's.
     pub(super) fn push(&mut self, name: &str, message: T) -> bool {
-        let bytes = self.bytes + message.encoded_len();
+        self.push_taking(name, message, 0)
+    }
+
+    /// The same for a message whose many small parts take `memory_bytes` once it is read. A client
+    /// refuses an answer that would take too much.
+    pub(super) fn push_taking(&mut self, name: &str, message: T, memory_bytes: u64) -> bool {
+        let memory_bytes = usize::try_from(memory_bytes).unwrap_or(PAGE_BYTES_MAX);
+        let bytes = self.bytes + message.encoded_len().max(memory_bytes);
         let fits = self.messages.is_empty() || bytes <= PAGE_BYTES_MAX;
         if self.messages.len() >= self.limit || !fits {
             self.is_cut = true;
@@ -262,7 +269,11 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     // Nodes are told to run it; people, as in Swarm, that it is to complete.
     let is_to_complete =
         task.desired == TaskState::Running && service.is_some_and(|of| of.spec.is_job());
-    let desired = if is_to_complete { TaskState::Complete } else { task.desired };
+    let desired = match task.desired {
+        _ if is_to_complete => TaskState::Complete,
+        TaskState::KILL => TaskState::Shutdown,
+        desired => desired,
+    };
     let mut container = task.status.container.as_deref().map(service_spec::message::container_to);
     if let Some(container) =
         container.as_mut().filter(|_| task.status.state.has_ended() || !is_read)

@@ -1,10 +1,9 @@
 //! Memory quotas: how many bytes of unfinished messages, running calls and unread answers one caller can make this daemon hold,
 //! over all its connections. Root and managers have no quota: they could take the whole daemon anyway.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use hyper::body::{Body as _, Frame};
@@ -19,13 +18,14 @@ use vault_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
 use vault_core::places::LimitKey;
 
 use crate::os::pace::Pace;
+use crate::os::per_key::PerKey;
 
 /// gRPC's head of a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
 
 /// One quota per caller, in KiB.
 #[derive(Clone, Default)]
-pub(super) struct Quotas(Arc<Mutex<BTreeMap<LimitKey, Weak<Semaphore>>>>);
+pub(super) struct Quotas(Arc<PerKey<LimitKey, Semaphore>>);
 
 /// What a call reserves.
 #[derive(Clone, Copy)]
@@ -83,14 +83,7 @@ fn counted(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Byt
 impl Quotas {
     /// The quota of a caller.
     pub(super) fn of(&self, key: LimitKey) -> Arc<Semaphore> {
-        let mut quotas = self.0.lock();
-        if let Some(quota) = quotas.get(&key).and_then(Weak::upgrade) {
-            return quota;
-        }
-        quotas.retain(|_, quota| quota.strong_count() > 0);
-        let quota = Arc::new(Semaphore::new(CALLER_QUOTA_KIB));
-        quotas.insert(key, Arc::downgrade(&quota));
-        quota
+        self.0.of(key, || Semaphore::new(CALLER_QUOTA_KIB))
     }
 
     /// Reserves memory for a call and for the messages that it brings.

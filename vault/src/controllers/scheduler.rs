@@ -42,16 +42,21 @@ impl Controller for Scheduler {
         if !leads {
             return Ok(Next::Change);
         }
-        let mut fresh = || TaskId::from_entropy(entropy::random());
         let now = manager.now().max(self.steady.now(view.state.clock()));
-        let look = Throttle::begin();
-        let plan = plan(&view.state, now, &mut fresh);
-        let rest = look.end();
+        let (plan, is_about_values, rest) = view
+            .on_other_thread(move |state| {
+                let look = Throttle::begin();
+                let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
+                (plan, is_about_values(state), look.end())
+            })
+            .await;
         if !plan.changes.is_empty() {
             manager.act(Action::ChangeTasks(plan.changes)).await?;
+            // Tasks that keep failing would otherwise keep a core busy.
+            rest.take().await;
             return Ok(Next::Now);
         }
-        self.is_about_values = is_about_values(&view.state);
+        self.is_about_values = is_about_values;
         rest.take().await;
         Ok(plan.wake_at.map_or(Next::Change, |at| Next::Within(clock::between(now, at))))
     }

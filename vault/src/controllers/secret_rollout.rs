@@ -12,6 +12,7 @@ use vault_core::versioned::Class;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 use crate::os::clock;
+use crate::os::throttle::Throttle;
 use crate::raft::View;
 
 /// How often it is looked how tasks do, while some of them try a version.
@@ -45,9 +46,17 @@ impl Controller for SecretRollout {
         let is_out = all.into_iter().any(|class| state.canaries(class).next().is_some());
         let now = manager.now().max(self.steady.now(state.clock()));
         if is_out && leads {
-            for decision in decide(state, now, &mut self.watched) {
+            let mut watched = std::mem::take(&mut self.watched);
+            let decided = view.on_other_thread(move |state| {
+                let look = Throttle::begin();
+                (decide(state, now, &mut watched), watched, look.end())
+            });
+            let (decisions, watched, rest) = decided.await;
+            self.watched = watched;
+            for decision in decisions {
                 take(manager, decision).await?;
             }
+            rest.take().await;
         }
         Ok(if is_out { Next::Within(LOOK_EVERY) } else { Next::Change })
     }

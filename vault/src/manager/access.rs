@@ -61,7 +61,7 @@ impl Guess<'_> {
 }
 
 /// Whom a call is counted for: nobody, if it is root's or the cluster's own.
-fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
+pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
     let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
     let user = || LimitKey::User(counted_as(actor.uid));
     Some(rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id)))

@@ -20,7 +20,7 @@ use vault_core::limits::MANAGERS_TOLD_MAX;
 use vault_core::node::{Availability, Described, Node, NodeStatus, Role};
 use vault_core::presence::{Presence, SessionsTooMany};
 use vault_core::root::Step;
-use vault_core::state::State;
+use vault_core::state::{CanaryOrders, State};
 
 use super::{CallError, Manager};
 use crate::os::entropy;
@@ -229,8 +229,10 @@ impl Sessions {
             let live = live.filter(|(_, live)| live.assigned.receiver_count() > 0);
             live.map(|(id, live)| (*id, Arc::clone(&live.assigned))).collect()
         };
+        let mut orders = CanaryOrders::default();
         for (id, assigned) in listening {
-            Assigned::of(state, id).tell(&assigned);
+            let assignments = Arc::new(state.assignments_with(id, &mut orders));
+            Assigned { index: state.index(), assignments }.tell(&assigned);
         }
     }
 
@@ -438,7 +440,10 @@ pub(crate) async fn keep_assignments(manager: Arc<Manager>) {
     loop {
         let view = views.borrow_and_update().clone();
         let look = Throttle::begin();
-        manager.sessions().assign(&view.state);
+        if manager.sessions().count() > 0 {
+            let manager = Arc::clone(&manager);
+            view.on_other_thread(move |state| manager.sessions().assign(state)).await;
+        }
         let (rest, seen) = (look.end(), moment(&view.state));
         drop(view);
         rest.take().await;

@@ -1,12 +1,15 @@
 //! Services, as asked for: what was asked becomes one command.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vault_core::access::{Kind, Verb};
-use vault_core::command::{Action, UpdateService};
+use vault_core::command::{Action, TaskChange, UpdateService};
 use vault_core::id::NodeId;
 use vault_core::id::ServiceId;
+use vault_core::limits::TASK_CHANGES_MAX;
 use vault_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
+use vault_core::task::TaskState;
 use vault_core::volume::{VolumeReport, refuse_false_volume};
 
 use super::{CallError, Changed, Manager, RequestContext};
@@ -76,6 +79,28 @@ impl Manager {
             self.consensus.with_state(|state| state.require_unused(&service))?;
         }
         self.change(context, vec![service.id.object()], action).await
+    }
+
+    /// Kills the stopping tasks of a service. Returns how many, and the host names of the stock
+    /// engines that have more: those know no such order.
+    pub async fn kill_tasks(
+        &self,
+        context: RequestContext,
+        reference: &str,
+    ) -> Result<(usize, BTreeSet<String>), CallError> {
+        let state = self.read().await?.state;
+        let (mut changes, mut engines) = (Vec::new(), BTreeSet::new());
+        for task in state.stopping_tasks(reference) {
+            match state.node(task.node).filter(|node| node.engine.is_some()) {
+                Some(engine) => drop(engines.insert(engine.hostname.clone())),
+                None => changes.push(TaskChange::Desire(task.id, TaskState::KILL)),
+            }
+        }
+        drop(state);
+        for some in changes.chunks(TASK_CHANGES_MAX) {
+            self.act_for(context.clone(), Action::ChangeTasks(some.to_vec())).await?;
+        }
+        Ok((changes.len(), engines))
     }
 
     /// Returns the command that stores a node's report, unless the state has it already.

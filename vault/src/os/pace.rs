@@ -2,52 +2,65 @@
 //!
 //! A runtime serves its queue in order, so a caller with a thousand calls would have a thousand
 //! turns for each turn of another. Instead, a caller that has used its share rests, and whoever
-//! waits behind it runs at once.
+//! waits behind it runs at once. A caller whose steps are long, such as those of a large list, is
+//! also moved off the runtime's threads for a while: others would wait for one at each of theirs.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, Sleep, sleep_until};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::block_in_place;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use vault_core::places::LimitKey;
+
+use super::per_key::PerKey;
 
 /// The unused time that a caller can save up.
 const BURST: Duration = Duration::from_millis(2);
+/// A step that takes this much CPU time marks its caller as slow for `SLOW_FOR`.
+const LONG_STEP: Duration = Duration::from_millis(5);
+const SLOW_FOR: Duration = Duration::from_secs(5);
 
-/// The paces of the callers that have calls in progress.
+/// The paces of the callers that have calls in progress, or are slow.
 pub(crate) struct Paces {
-    by_caller: Mutex<BTreeMap<LimitKey, Weak<Mutex<Instant>>>>,
-    /// The threads that the callers share. One caller gets three quarters of their time.
+    by_caller: PerKey<LimitKey, Mutex<Account>>,
+    /// The threads that the callers share.
     threads: u32,
+}
+
+struct Account {
+    /// When the caller will have paid for its work so far.
+    paid_at: Instant,
+    is_slow: bool,
+    /// Its steps that are running.
+    running: u32,
 }
 
 /// Polls one call or one stream at its caller's pace.
 pub(crate) struct Pace {
-    /// When the caller will have paid for its work so far.
-    paid_at: Arc<Mutex<Instant>>,
+    account: Arc<Mutex<Account>>,
     threads: u32,
     rest: Option<Pin<Box<Sleep>>>,
 }
 
 impl Paces {
     pub(crate) fn new(threads: usize) -> Self {
-        Self { by_caller: Mutex::default(), threads: u32::try_from(threads).unwrap_or(1) }
+        Self { by_caller: PerKey::default(), threads: u32::try_from(threads).unwrap_or(1) }
     }
 
     pub(crate) fn of(&self, key: LimitKey) -> Pace {
-        let mut paces = self.by_caller.lock();
-        let paid_at = paces.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            paces.retain(|_, pace| pace.strong_count() > 0);
-            let paid_at = Arc::new(Mutex::new(Instant::now()));
-            paces.insert(key, Arc::downgrade(&paid_at));
-            paid_at
-        });
-        Pace { paid_at, threads: self.threads, rest: None }
+        let new = || Mutex::new(Account { paid_at: Instant::now(), is_slow: false, running: 0 });
+        Pace { account: self.by_caller.of(key, new), threads: self.threads, rest: None }
     }
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 impl Pace {
@@ -69,22 +82,59 @@ impl Pace {
         if IS_CHARGING.get() {
             return step(context);
         }
-        let start = loop {
-            let (now, paid_at) = (Instant::now(), *self.paid_at.lock());
-            if paid_at <= now + BURST {
-                break now;
-            }
-            let rest = self.rest.get_or_insert_with(|| Box::pin(sleep_until(paid_at)));
-            rest.as_mut().reset(paid_at);
-            ready!(rest.as_mut().poll(context));
-        };
-        self.rest = None;
+        let is_slow = ready!(self.poll_turn(context));
+        let (start, cpu_before) = (Instant::now(), thread_cpu_time());
+        let step = || if is_slow { block_in_place(|| step(context)) } else { step(context) };
         IS_CHARGING.set(true);
-        let polled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| step(context)));
+        let polled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(step));
         IS_CHARGING.set(false);
-        let mut paid_at = self.paid_at.lock();
-        *paid_at = start.max(*paid_at) + start.elapsed() * 4 / (3 * self.threads);
+        self.pay(start, cpu_before);
         polled.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Waits until a step may begin, and returns whether the caller is slow.
+    fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        loop {
+            let (now, mut account) = (Instant::now(), self.account.lock());
+            let until = if account.paid_at > now + BURST {
+                account.paid_at
+            } else if account.is_slow && account.running >= self.threads {
+                // The longer the running step has lasted, the less often it is worth a look.
+                now + now.saturating_duration_since(account.paid_at).clamp(BURST, 50 * BURST)
+            } else {
+                account.running += 1;
+                account.paid_at = account.paid_at.max(now);
+                self.rest = None;
+                return Poll::Ready(account.is_slow);
+            };
+            drop(account);
+            let rest = self.rest.get_or_insert_with(|| Box::pin(sleep_until(until)));
+            rest.as_mut().reset(until);
+            ready!(rest.as_mut().poll(context));
+        }
+    }
+
+    /// A caller gets three quarters of the threads' time, and a third for long steps.
+    fn pay(&self, start: Instant, cpu_before: Duration) {
+        let took = start.elapsed();
+        let is_long =
+            took >= LONG_STEP && thread_cpu_time().saturating_sub(cpu_before) >= LONG_STEP;
+        let mut account = self.account.lock();
+        account.running -= 1;
+        account.paid_at += if is_long { took * 3 } else { took * 4 / 3 } / self.threads;
+        // A runtime of one thread cannot give its work to another.
+        if is_long
+            && !account.is_slow
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
+        {
+            account.is_slow = true;
+            // This also keeps the account while the caller has no call in progress.
+            let account = Arc::clone(&self.account);
+            tokio::spawn(async move {
+                sleep(SLOW_FOR).await;
+                account.lock().is_slow = false;
+            });
+        }
     }
 }
 
@@ -93,6 +143,26 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+
+    fn spin(time: Duration) {
+        let end = thread_cpu_time() + time;
+        while thread_cpu_time() < end {}
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn after_a_long_step_a_caller_no_longer_holds_the_thread_of_others() {
+        let paces = Paces::new(1);
+        tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
+        // This step ends only once another caller's has run.
+        let other = paces.of(LimitKey::User(2));
+        let send = |done: std::sync::mpsc::Sender<()>| async move { done.send(()) };
+        let wait = async move {
+            let (done, finished) = std::sync::mpsc::channel();
+            tokio::spawn(other.run(send(done)));
+            finished.recv_timeout(Duration::from_mins(1))
+        };
+        assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
+    }
 
     #[tokio::test]
     async fn a_caller_with_many_calls_does_not_keep_another_waiting_for_all_of_them() {

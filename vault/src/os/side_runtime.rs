@@ -33,15 +33,13 @@ impl SideRuntime {
         if simulation::simulation().is_some() {
             return Self(Mutex::new(None));
         }
+        // Read here, because a thread inherits the niceness of the one that starts it.
+        let niceness = getpriority_process(None).unwrap_or(0) + nice;
         let runtime = Builder::new_multi_thread()
             .worker_threads(Self::threads())
             .thread_name(name)
-            .on_thread_start(move || {
-                // Where that is forbidden, cores are shared out evenly.
-                if let Ok(usual) = getpriority_process(None) {
-                    setpriority_process(None, usual + nice).ok();
-                }
-            })
+            // Where that is forbidden, cores are shared out evenly.
+            .on_thread_start(move || _ = setpriority_process(None, niceness))
             .enable_all()
             .build();
         let runtime = runtime.inspect_err(|error| {

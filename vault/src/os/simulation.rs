@@ -71,6 +71,20 @@ pub(crate) async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
+/// The same for work that cannot fail. It never returns if the runtime is shutting down.
+pub(crate) async fn blocking_or_never<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if simulation().is_some() {
+        return work();
+    }
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(done) => done,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 /// Ends this process.
 #[expect(clippy::exit, reason = "whoever calls says why it must not go on")]
 pub(crate) fn end(code: i32) {

@@ -41,7 +41,7 @@ use crate::os::entropy;
 use crate::storage::folder::Folder;
 use crate::storage::keys::Keys;
 use crate::storage::log::{self, Chance, Fault, LogKey, Renewal, TornTail};
-use crate::storage::watch::{DiskState, DiskWatch, Patience};
+use crate::storage::watch::{DiskState, DiskWatch, Patience, Pulse};
 use crate::tls::Dialer;
 
 /// Until Raft is asked again for a snapshot that it may have forgotten.
@@ -151,7 +151,8 @@ impl Consensus {
         let snapshots = Arc::clone(&shelf.folder);
         let machine = Machine::restore(shelf)?;
         let (views, events) = (machine.views(), machine.events());
-        let chance = Chance { entropy: Box::new(entropy::random::<32>), fault: start.fault };
+        let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
+        let chance = Chance { entropy, fault: start.fault, pulse };
         let (place, options) = (start.log_place, (start.log_options, chance));
         let opened = open_log(place, start.log_key, options, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;

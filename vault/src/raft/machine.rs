@@ -23,7 +23,7 @@ use vault_core::pending_actions::PendingActions;
 #[cfg(debug_assertions)]
 use vault_core::planted::{Bug, on};
 use vault_core::seal::{DataKey, Epoch};
-use vault_core::state::{Restoring, State};
+use vault_core::state::{COST_MAX, Restoring, State};
 use vault_core::versioned::Versioned;
 
 use super::codec::{self, CodecError};
@@ -178,6 +178,26 @@ impl Machine {
         outcome
     }
 
+    /// Applies an entry as `apply_one` does. An expensive one is applied to a copy on another
+    /// thread, so that it delays neither Raft's heartbeats nor readers.
+    async fn apply_any(&self, entry: Entry, done: &mut Done) -> io::Result<Option<Outcome>> {
+        let is_expensive = matches!(&entry.payload, EntryPayload::Normal(proposal)
+            if self.published.borrow().state.cost(&proposal.0.action) >= COST_MAX / 4);
+        if !is_expensive {
+            return Ok(self.apply_one(entry, done));
+        }
+        let (mut next, mut results) = (self.published.borrow().clone(), std::mem::take(done));
+        let applied =
+            simulation::blocking(move || (next.apply(entry, &mut results), next, results));
+        let (outcome, mut view, results) = applied.await?;
+        *done = results;
+        self.published.send_if_modified(|published| {
+            std::mem::swap(published, &mut view);
+            published.watched() != view.watched()
+        });
+        Ok(outcome)
+    }
+
     /// Index of the last entry that was applied.
     pub(super) fn applied_index(&self) -> Option<u64> {
         self.published.borrow().applied.map(|id| id.index())
@@ -212,6 +232,15 @@ impl View {
     /// The last entry that it reflects, Raft's own among them.
     pub fn applied_index(&self) -> u64 {
         self.applied.as_ref().map_or(0, |id| id.index())
+    }
+
+    /// Runs work that grows with the number of tasks, away from the threads that serve Raft.
+    pub(crate) async fn on_other_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> T {
+        let state = self.state.clone();
+        simulation::blocking_or_never(move || work(&state)).await
     }
 
     /// Returns the members of the last membership that was applied.
@@ -257,6 +286,9 @@ impl View {
         let touched = if is_asked { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
         let activates = matches!(command.action, Action::Activate(..) | Action::Rollback(..));
+        // The end of a canary has no caller, but counts against its author's share of the audit.
+        let ended = touched.first().filter(|_| actor.is_none());
+        let author = ended.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
@@ -275,7 +307,12 @@ impl View {
             let attribution = match canary {
                 Some(change) => {
                     let detail = format!("canary {}", change.new);
-                    Some(Attribution { detail, ..attribution.unwrap_or_default() })
+                    let known = attribution.unwrap_or_default();
+                    Some(Attribution {
+                        detail,
+                        identity: author.unwrap_or(known.identity),
+                        ..known
+                    })
                 }
                 None => attribution,
             };
@@ -324,7 +361,7 @@ impl RaftStateMachine<Types> for Machine {
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Some(entry.log_id.index());
-            let outcome = self.apply_one(entry, &mut done);
+            let outcome = self.apply_any(entry, &mut done).await?;
             answers.extend(responder.map(|responder| (responder, Answer(outcome))));
         }
         self.shelf.audit.written(done.audited);

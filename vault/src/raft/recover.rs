@@ -22,6 +22,7 @@ use crate::os::entropy;
 use crate::storage::folder::Folder;
 use crate::storage::keys::Keys;
 use crate::storage::log::{self, Chance, LogKey};
+use crate::storage::watch::Pulse;
 
 /// Where a manager's store lies.
 pub struct Store {
@@ -55,6 +56,7 @@ impl Store {
         let chance = Chance {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| crate::os::fail_stop::after_disk_fault(&fault)),
+            pulse: Pulse::default(),
         };
         let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
         let (recovered, writer) = opened?;
@@ -126,6 +128,7 @@ impl Remains {
         let chance = Chance {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| crate::os::fail_stop::after_disk_fault(&fault)),
+            pulse: Pulse::default(),
         };
         let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
         let (recovered, writer) = opened?;

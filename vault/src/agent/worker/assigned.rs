@@ -138,7 +138,13 @@ mod tests {
             let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
             sheet.share(Assignment {
                 spec: Some(Arc::default()),
-                facts: Some(Arc::new(Facts { service, service_name: "web".into(), labels, slot })),
+                facts: Some(Arc::new(Facts {
+                    service,
+                    service_name: "web".into(),
+                    labels,
+                    slot,
+                    team: String::new(),
+                })),
                 desired: TaskState::Running,
                 reached: TaskState::Assigned,
                 versions: Vec::new(),

@@ -32,6 +32,7 @@ pub(in crate::api) fn task(
         coffer_spec: Vec::new(),
         coffer_versions: Vec::new(),
         coffer_seen: 0,
+        coffer_team: String::new(),
         ..task_to(id, task)
     }
 }

@@ -208,7 +208,7 @@ pub(in crate::api) async fn list_secrets(
             // Others get their turn between two values.
             yield_now().await;
         }
-        if !page.push(object.name.as_str(), value) {
+        if !page.push_taking(object.name.as_str(), value, object.labels.memory_bytes()) {
             break;
         }
     }

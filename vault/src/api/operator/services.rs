@@ -6,9 +6,10 @@ use std::sync::Arc;
 use proto::v1::services_server::Services;
 use proto::v1::{
     ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
-    InspectServiceResponse, ListServicesRequest, ListServicesResponse, ListTasksRequest,
-    ListTasksResponse, LogsChunk, LogsRequest, RemoveServiceRequest, RemoveServiceResponse,
-    RollbackServiceRequest, ServiceAndTasks, UpdateServiceRequest,
+    InspectServiceResponse, KillTasksRequest, KillTasksResponse, ListServicesRequest,
+    ListServicesResponse, ListTasksRequest, ListTasksResponse, LogsChunk, LogsRequest,
+    RemoveServiceRequest, RemoveServiceResponse, RollbackServiceRequest, ServiceAndTasks,
+    UpdateServiceRequest,
 };
 use tonic::{Request, Response, Status};
 use vault_core::access::{Kind, Rights, Verb};
@@ -74,7 +75,7 @@ impl Services for Daemon {
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
         for service in services.filter(|one| request.with_volumes || !one.spec.is_volume()) {
             let message = specs::service(&view.state, &rights, service);
-            if !page.push(service.spec.name.as_str(), message) {
+            if !page.push_taking(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
             }
         }
@@ -177,6 +178,16 @@ impl Services for Daemon {
         let Changed { index, objects, .. } =
             manager.remove_service(context, &reference, force).await?;
         Ok(convert::touching(RemoveServiceResponse { index }, objects))
+    }
+
+    async fn kill(
+        &self,
+        request: Request<KillTasksRequest>,
+    ) -> Result<Response<KillTasksResponse>, Status> {
+        let (manager, context) = (self.manager()?, convert::request_context(&request, &[])?);
+        let (killed, engines) = manager.kill_tasks(context, &request.get_ref().reference).await?;
+        let killed = u64::try_from(killed).unwrap_or(u64::MAX);
+        Ok(Response::new(KillTasksResponse { killed, engines: engines.into_iter().collect() }))
     }
 
     async fn logs(
