@@ -186,7 +186,11 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
         ServiceCommand::Inspect { pretty, format, read, references } => {
             service::inspect(&host.reading(read), pretty, format.as_deref(), &references).await
         }
-        ServiceCommand::Rm { references } => service::remove(host, &references).await,
+        ServiceCommand::Rm { kill: false, references } => service::remove(host, &references).await,
+        ServiceCommand::Rm { kill: true, references } => {
+            service::remove_and_kill(host, &references).await
+        }
+        ServiceCommand::Kill { reference } => service::kill(host, &reference).await,
         ServiceCommand::Logs(args) => out::while_read(Box::pin(logs::show(host, &args))).await,
     }
 }

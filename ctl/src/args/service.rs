@@ -98,8 +98,21 @@ pub(crate) enum ServiceCommand {
     /// Remove one or more services
     #[command(visible_alias = "remove", after_help = "Example:\n  coffer service rm web")]
     Rm {
+        /// Kill its tasks instead of waiting for their stop period (root and admins only)
+        #[arg(long)]
+        kill: bool,
         #[arg(value_name = "SERVICE", required = true)]
         references: Vec<String>,
+    },
+    /// Kill the tasks that are stopping, without waiting for their stop period
+    #[command(
+        after_help = "Tasks that are meant to run are left alone. Only root and admins may do this.\n\
+                            Name a removed service by its ID, which 'coffer status' shows.\n\n\
+                            Example:\n  coffer service kill web"
+    )]
+    Kill {
+        #[arg(value_name = "SERVICE")]
+        reference: String,
     },
     /// Fetch the logs of a service
     #[command(after_help = "Example:\n  coffer service logs --tail 20 -f web")]

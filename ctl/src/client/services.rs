@@ -149,6 +149,16 @@ impl Client {
         self.ask(self.services().remove(request)).await.map(|_| ())
     }
 
+    /// Returns how many stopping tasks were killed, and the Docker Engines that have more.
+    pub(crate) async fn kill_tasks(
+        &self,
+        reference: &str,
+    ) -> Result<(u64, Vec<String>), CallError> {
+        let request = v1::KillTasksRequest { reference: reference.to_owned() };
+        let answer = self.ask(self.services().kill(request)).await?;
+        Ok((answer.killed, answer.engines))
+    }
+
     pub(crate) async fn logs(
         &self,
         reference: &str,

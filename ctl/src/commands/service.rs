@@ -148,6 +148,35 @@ pub(crate) async fn remove(host: &Host, references: &[String]) -> Result<(), Fai
     each::print_done(references, async |reference| client.remove_service(reference).await).await
 }
 
+/// Removes services, and kills their tasks.
+pub(crate) async fn remove_and_kill(host: &Host, references: &[String]) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let remove = async |reference: &str| {
+        let id = client.inspect_service(reference).await?.id;
+        client.remove_service(&id).await?;
+        Ok((reference.to_owned(), client.kill_tasks(&id).await?.1))
+    };
+    let (removed, errors) = each::find(references, remove).await;
+    removed.iter().try_for_each(|(reference, _)| out::progress(reference))?;
+    exit::all(errors)?;
+    require_no_engines(removed.into_iter().flat_map(|(_, engines)| engines).collect())
+}
+
+/// Kills the stopping tasks of a service.
+pub(crate) async fn kill(host: &Host, reference: &str) -> Result<(), Failure> {
+    let (killed, engines) = Client::connect(host).await?.kill_tasks(reference).await?;
+    if killed > 0 {
+        out::progress(format!("{reference}: tasks killed: {killed}"))?;
+    } else if engines.is_empty() {
+        return Err(ServiceError::NotStopping(reference.to_owned()).into());
+    }
+    require_no_engines(engines)
+}
+
+fn require_no_engines(engines: Vec<String>) -> Result<(), Failure> {
+    if engines.is_empty() { Ok(()) } else { Err(ServiceError::OnEngines(engines).into()) }
+}
+
 #[cfg(test)]
 mod tests {
     use vault_core::name::ServiceName;

@@ -13,6 +13,12 @@ pub(crate) enum ServiceError {
         "job {name} failed: {failed} of {wanted} tasks did not complete. See 'coffer service logs {name}'; 'coffer service update --force {name}' runs it again"
     )]
     JobFailed { name: String, failed: u64, wanted: u64 },
+    #[error(
+        "no task of {0} is stopping: remove, scale or update the service first. Name one that was removed by its ID, which 'coffer status' shows"
+    )]
+    NotStopping(String),
+    #[error("Docker Engines always wait for the stop period: run 'docker kill' on {}", .0.join(", "))]
+    OnEngines(Vec<String>),
     /// Swarm's words.
     #[error("service {0} paused: {1}")]
     Paused(&'static str, String),

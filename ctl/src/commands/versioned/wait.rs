@@ -86,7 +86,7 @@ pub(super) async fn until(
                 shown = text;
             }
             sleep(pause).await;
-            pause = CHECK_MAX.min(pause * 2);
+            pause = CHECK_MAX.min(pause * 5 / 4);
         }
     }
     Ok(())

@@ -133,6 +133,10 @@ impl Services for Answers {
         }
     }
 
+    async fn kill(&self, _request: Request<v1::KillTasksRequest>) -> Answer<v1::KillTasksResponse> {
+        answer(v1::KillTasksResponse::default())
+    }
+
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
 
     /// Every task complains, and prints the first and the second value of all secrets, each with what
