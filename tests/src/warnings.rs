@@ -135,6 +135,11 @@ pub const WARNINGS: &[Warning] = &[
     other("these workers are down", &[], DEAD_WORKER),
     other("old versions are still in use", &[], DEAD_WORKER),
     other(
+        "tasks that were told to stop and still run",
+        &[],
+        "root_is_told_of_tasks_that_do_not_stop_and_can_kill_them",
+    ),
+    other(
         "the last canary failed",
         &[],
         "a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes",

@@ -29,6 +29,7 @@ const EDGES: &[&str] = &[
     "tests/bench/",
     "tests/fuzz/",
     "tests/tests/system/access/calls.rs",
+    "tests/tests/system/access/noisy_neighbor.rs",
 ];
 
 /// The folders of `vault/src`, and files beside them. What stands in one imports what stands further down, and nothing above.

@@ -4,6 +4,7 @@ mod calls;
 mod issuer;
 mod lasting;
 mod login;
+mod noisy_neighbor;
 mod oidc;
 mod people;
 mod pipelines;

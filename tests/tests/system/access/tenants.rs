@@ -12,9 +12,9 @@ use tests::{Node, cluster, wait_until};
 use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
 use crate::attacks::doors::kib;
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
-fn developer(name: &'static str, node: &Node, prefix: &str) -> Person {
+pub(super) fn developer(name: &'static str, node: &Node, prefix: &str) -> Person {
     Person::new(name).invited(node, &format!("--role developer --names {prefix}-*"))
 }
 
@@ -191,5 +191,152 @@ fn a_secret_that_is_named_many_times_is_audited_once() {
     let records = || node.coffer(&["audit", "--call", "Secrets/Read"]).stdout;
     wait_until("the read is recorded", || records().contains("pw@1"));
     assert_eq!(records().matches("pw@1").count(), 1);
+    daemon.end();
+}
+
+#[test]
+fn root_is_told_of_tasks_that_do_not_stop_and_can_kill_them() {
+    let Some([node]) = serving_nodes() else { return };
+    let daemon = node.start_cluster();
+    let mallory = developer("mallory", &node, "shop");
+    let [scaled, removed, killed] = ["shop-scaled", "shop-removed", "shop-killed"].map(|name| {
+        let mark = format!("{name}-{}", node.scratch().name());
+        let line = format!("service create -d --name {name} --stop-grace-period 168h -- sh -c");
+        let script = format!("trap '' TERM; echo ready; while :; do sleep 1; done # {mark}");
+        let id = tests::Run::of(mallory.coffer_command(&line).arg(script), b"").word();
+        node.logs_with(name, "ready");
+        (id, tests::processes::first_with_argument(&mark).unwrap())
+    });
+    refused(node.coffer(&words("service kill shop-scaled")), "no task of shop-scaled is stopping");
+    as_root(&node, "service rm --kill shop-killed");
+    as_root(&node, "service scale -d shop-scaled=0");
+    as_root(&node, "service rm shop-removed");
+    wait_until("the task of rm --kill ends", || !killed.1.lives());
+    refused(mallory.coffer("service kill shop-scaled"), "only root and admins");
+    wait_until("status names both", || {
+        let status = node.coffer(&["status"]).stdout;
+        let warning = status.lines().find(|line| line.contains("told to stop and still run"));
+        warning.is_some_and(|line| line.contains("shop-scaled") && line.contains(&removed.0))
+    });
+    for (reference, task) in [("shop-scaled", scaled.1), (&removed.0, removed.1)] {
+        assert!(task.lives());
+        let said = as_root(&node, &format!("service kill {reference}"));
+        assert_eq!(said, format!("{reference}: tasks killed: 1"));
+        wait_until("the task ends", || !task.lives());
+    }
+    daemon.end();
+}
+
+#[test]
+fn old_revisions_that_a_task_keeps_open_count_against_the_nodes_budget() {
+    let Some(node) = node_with("COFFERD_TASK_DATA_MEMORY", 64 * MIB) else { return };
+    let daemon = node.start_cluster();
+    let value = |number: u8| vec![number; 1_000_000];
+    node.coffer_reading(&words("config create big -"), &value(1)).succeeded();
+    let create = "service create -d --name hoard --isolation memory --config big \
+        --config source=big,target=b --config source=big,target=c -- sh -c";
+    let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
+        then seen=$now; exec 3<big 4<b 5<c; sleep 1000 & echo holds $now.; fi; sleep 0.05; done";
+    node.coffer(&[&words(create)[..], &[script]].concat()).said();
+    // Its team has 32 MiB, and each revision takes 3 MB.
+    let is_refused = || daemon.log().contains("--task-data-memory");
+    let rotations = (1..20).take_while(|number| {
+        let holds =
+            || node.coffer(&words("service logs hoard")).stdout.contains(&format!("..{number}."));
+        wait_until("the task holds the revision, or did not get it", || holds() || is_refused());
+        node.coffer_reading(&words("config rotate big -"), &value(number + 1)).succeeded();
+        !is_refused()
+    });
+    assert!((4..12).contains(&rotations.count()), "{}", daemon.log());
+    daemon.end();
+}
+
+#[test]
+fn a_flood_of_changes_leaves_the_records_of_others_in_the_audit() {
+    let Some(node) = node_with("COFFERD_AUDIT_MAX_BYTES", 16 * MIB) else { return };
+    let daemon = node.start_cluster();
+    let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
+    alice.coffer_reading("secret create bank-pw -", b"value").succeeded();
+    alice.coffer("secret rm bank-pw").succeeded();
+    let records = || node.coffer(&words("audit --changes --since 1h --who alice"));
+    let flood =
+        || mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).succeeded();
+    // The record of a service's update names each of its grants, and so takes 25 kB.
+    mallory.coffer_reading("secret create shop-pw -", b"value").succeeded();
+    let grants: Vec<_> =
+        (0..999).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
+    let create =
+        format!("service create -d --name shop-web --replicas 0 {} -- true", grants.join(" "));
+    mallory.coffer(&create).succeeded();
+    (0..6).for_each(|_| flood());
+    wait_until("the log is full", || {
+        flood();
+        records().stderr.contains("older records were dropped")
+    });
+    let records = records().stdout;
+    assert_eq!(records.matches("bank-pw").count(), 2, "{records}");
+    daemon.end();
+}
+
+#[test]
+fn a_share_of_a_node_belongs_to_a_binding_whatever_the_first_word_of_its_names() {
+    let Some([manager, worker]) = serving_nodes() else { return };
+    let setting = ("COFFERD_TASK_DATA_MEMORY".to_owned(), (32 * MIB).to_string());
+    let worker = worker.with_environment(vec![setting]);
+    let _daemons = (manager.start_cluster(), worker.start());
+    cluster::add_worker(&worker, &manager);
+    for (name, team) in [("mallory", "prod-shop"), ("alice", "prod-bank")] {
+        // Each task takes more than half of a team's share.
+        let person = developer(name, &manager, team);
+        let grants: Vec<_> = (0..3)
+            .map(|number| {
+                let create = format!("config create {team}-{number} -");
+                person.coffer_reading(&create, &vec![b'x'; 900_000]).succeeded();
+                format!("--config {team}-{number}")
+            })
+            .collect();
+        let line = format!(
+            "service create -d --name {team}-web --constraint node.role==worker {} -- sh -c",
+            grants.join(" ")
+        );
+        tests::Run::of(person.coffer_command(&line).arg("echo runs; sleep 1000"), b"").succeeded();
+        manager.logs_with(&format!("{team}-web"), "runs");
+    }
+}
+
+#[test]
+fn objects_with_very_many_labels_leave_the_list_readable() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let labels: Vec<_> = (0..10_000).map(|number| format!("-l{number:x}=")).collect();
+    let variables: Vec<_> = (0..30).map(|number| format!("S{number}=value\n")).collect();
+    for part in variables.chunks(3) {
+        let import = format!("import env {} -", labels.join(" "));
+        node.coffer_reading(&words(&import), part.concat().as_bytes()).succeeded();
+    }
+    assert_eq!(as_root(&node, "secret ls -q").lines().count(), 30);
+    daemon.end();
+}
+
+#[test]
+fn a_mount_with_a_huge_path_is_refused() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    let mount = format!("type=tmpfs,target=/{}", "x".repeat(20_000));
+    let create = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
+    assert!(create.code != Some(0) && create.stderr.contains("of all mounts have"), "{create:?}");
+    daemon.end();
+}
+
+#[test]
+fn the_end_of_a_canary_is_recorded_for_whoever_started_it() {
+    let Some([node]) = serving_nodes() else { return };
+    let daemon = node.start_cluster();
+    let alice = developer("alice", &node, "bank");
+    alice.coffer_reading("secret create bank-pw -", b"old").succeeded();
+    alice.coffer_reading("secret rotate --canary 1 bank-pw -", b"new").succeeded();
+    wait_until("its end is among her records", || {
+        node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
+    });
     daemon.end();
 }

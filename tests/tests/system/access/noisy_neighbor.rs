@@ -1,0 +1,191 @@
+//! One developer does the worst that the APIs allow on three managers, while another team rotates.
+//!
+//! The short form checks that everything still works. Times and elections depend on the machine
+//! being otherwise idle, so they are checked only with `COFFER_NOISE_SECS` (`.ci/long neighbor`).
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use proto::v1;
+use tests::{Node, Run, binaries, cluster, wait_until};
+
+use super::people::{Person, api_addr, as_root, serving_nodes, words};
+use super::tenants::{MIB, developer};
+use crate::attacks::doors::kib;
+
+const MEMORY_BUDGET: usize = 128 * MIB;
+const TASK_DATA_MEMORY: usize = 32 * MIB;
+/// As `docs/limits.md` states it.
+const DAEMON_BYTES_MAX: usize = 512 * MIB + 2 * MEMORY_BUDGET + TASK_DATA_MEMORY;
+/// Calls that the attacker keeps open on each manager, of each kind.
+const CALLS_AT_ONCE: usize = 4;
+
+/// The attacker. Its clients get only the CPU time that the daemons leave: they would run elsewhere.
+struct Attacker(Person);
+
+impl Attacker {
+    fn run(&self, line: &str, more: &[&str], input: &[u8]) -> Run {
+        let mut command = self.0.command(Path::new("nice"));
+        Run::of(command.arg(binaries::coffer()).args(words(line)).args(more), input)
+    }
+
+    /// Leaves services that keep the cluster busy by themselves.
+    fn prepare(&self) {
+        let name = "n".repeat(200_000);
+        let bomb =
+            format!("{{{{${name} := 1}}}}{{{{range 999999}}}}{{{{$_ := ${name}}}}}{{{{end}}}}");
+        self.run("config create --template-driver golang shop-bomb -", &[], bomb.as_bytes())
+            .succeeded();
+        self.run("config create shop-big -", &[], &vec![b'x'; 1_000_000]).succeeded();
+        self.run("secret create shop-pw -", &[], b"value").succeeded();
+        let grants: Vec<_> =
+            (0..1_000).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
+        for service in [
+            format!("shop-wide --replicas 3 {} -- sleep 100000", grants.join(" ")),
+            "shop-big --mode global --isolation memory --config shop-big -- sleep 100000"
+                .to_owned(),
+            "shop-bomb --replicas 30 --config shop-bomb -- true".to_owned(),
+            "shop-loop --replicas 5000 -- false".to_owned(),
+        ] {
+            self.run(&format!("service create -d --restart-delay 0s --name {service}"), &[], b"")
+                .succeeded();
+        }
+    }
+
+    /// Does one round of one kind of change. Many are refused, which is part of the attack.
+    fn change(&self, kind: usize, round: usize) {
+        match kind {
+            0 => {
+                let lines: Vec<_> =
+                    (0..10_000).map(|number| format!("S{number}={round}")).collect();
+                self.run("import env --rotate --prefix shop- -", &[], lines.join("\n").as_bytes());
+            }
+            1 => {
+                let value = format!("{round:0>1000}").repeat(1_000);
+                self.run("config rotate shop-big -", &[], value.as_bytes());
+                self.run(&format!("config create shop-fill-{round} -"), &[], value.as_bytes());
+            }
+            2 => drop(self.run("secret rotate shop-pw -", &[], round.to_string().as_bytes())),
+            3 => {
+                self.run(
+                    "service create -d --name shop-many --replicas 5000 -- sleep 100000",
+                    &[],
+                    b"",
+                );
+                self.run("service update -d --force --update-parallelism 0 shop-loop", &[], b"");
+                self.run("service rm shop-many", &[], b"");
+            }
+            _ => {
+                let variables: Vec<_> = (0..9)
+                    .map(|number| format!("--env=V{number}={}", "x".repeat(100_000)))
+                    .collect();
+                let more: Vec<_> =
+                    variables.iter().map(String::as_str).chain(["--", "true"]).collect();
+                self.run(&format!("service create -d --name shop-fat-{}", round % 8), &more, b"");
+                self.run(&format!("service rm shop-fat-{}", (round + 4) % 8), &[], b"");
+            }
+        }
+    }
+}
+
+/// The calls whose answers are the most work.
+fn reads() -> [(&'static str, Vec<u8>); 4] {
+    let wanted = (0..1_000)
+        .map(|number| v1::ReadValue { reference: format!("shop-S{number}"), ..Default::default() });
+    [
+        ("/coffer.v1.Services/Tasks", Vec::new()),
+        ("/coffer.v1.Services/ListServices", Vec::new()),
+        ("/coffer.v1.Configs/List", Vec::new()),
+        (
+            "/coffer.v1.Secrets/Read",
+            v1::ReadValuesRequest { values: wanted.collect() }.encode_to_vec(),
+        ),
+    ]
+}
+
+/// Ends the attack, also when the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn timed(work: impl FnOnce()) -> Duration {
+    let begun = Instant::now();
+    work();
+    begun.elapsed()
+}
+
+fn term(node: &Node) -> Option<u64> {
+    cluster::status(node)?["Term"].as_u64()
+}
+
+#[test]
+fn a_noisy_neighbor_stops_neither_the_cluster_nor_another_teams_rotations() {
+    let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
+    let Some(nodes) = serving_nodes::<3>() else { return };
+    let nodes = nodes.map(|node| {
+        let settings = [
+            ("COFFERD_API_ADDR", api_addr(&node)),
+            ("COFFERD_MEMORY_BUDGET", MEMORY_BUDGET.to_string()),
+            ("COFFERD_TASK_DATA_MEMORY", TASK_DATA_MEMORY.to_string()),
+        ];
+        node.with_environment(settings.map(|(name, value)| (name.to_owned(), value)).into())
+    });
+    let daemons = cluster::form(&nodes);
+    let (root, alice) = (&nodes[0], developer("alice", &nodes[1], "bank"));
+    let mallory = Attacker(developer("mallory", root, "shop"));
+    alice.coffer_reading("secret create bank-pw -", b"first").succeeded();
+    alice.coffer("service create --name bank-web --mode global --update-monitor 0s --secret bank-pw -- sleep 100000").succeeded();
+    let wires = nodes.each_ref().map(|node| mallory.0.wire(node));
+    let (first_term, is_over, reads) = (term(root), AtomicBool::new(false), reads());
+    mallory.prepare();
+
+    let (mut rotations, of_root) = thread::scope(|scope| {
+        let _stop = StopOnDrop(&is_over);
+        let rounds = || (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
+        for kind in 0..5 {
+            let mallory = &mallory;
+            scope.spawn(move || rounds().for_each(|round| mallory.change(kind, round)));
+        }
+        for (wire, (path, message)) in
+            wires.iter().flat_map(|wire| reads.iter().map(move |read| (wire, read)))
+        {
+            for _ in 0..CALLS_AT_ONCE {
+                scope.spawn(move || rounds().for_each(|_| drop(wire.call(path, message.clone()))));
+            }
+        }
+        let end = Instant::now() + Duration::from_secs(long.unwrap_or(5));
+        let rotations = (0..).take_while(|_| Instant::now() < end).map(|round: u32| {
+            let rotate = "secret rotate --wait bank-pw -";
+            timed(|| alice.coffer_reading(rotate, round.to_string().as_bytes()).succeeded())
+        });
+        let rotations: Vec<_> = rotations.collect();
+        let of_root = ["service rm shop-loop shop-bomb", "access suspend mallory"]
+            .map(|line| timed(|| root.coffer(&words(line)).succeeded()));
+        (rotations, of_root)
+    });
+
+    rotations.sort();
+    let [median, p99] = [50, 99].map(|percent| rotations[rotations.len() * percent / 100]);
+    let peaks: Vec<_> = daemons.iter().map(|daemon| kib(daemon, "VmHWM") >> 10).collect();
+    let terms = [first_term, term(root)];
+    println!(
+        "{} rotations: median {median:?}, p99 {p99:?}; root: {of_root:?}; terms: {terms:?}; peaks: {peaks:?} MiB",
+        rotations.len()
+    );
+    assert!(peaks.iter().all(|mib| *mib <= (DAEMON_BYTES_MAX / MIB) as u64));
+    if long.is_some() {
+        assert_eq!(terms[0], terms[1], "there was an election");
+        assert!(p99 < Duration::from_secs(1));
+        assert!(of_root.iter().all(|took| *took < Duration::from_secs(5)));
+    }
+    let left = as_root(root, "service ls --format {{.Name}}");
+    as_root(root, &format!("service rm {left}"));
+    wait_until("all tasks are gone", || root.coffer(&words("node ps -q")).said().is_empty());
+}
