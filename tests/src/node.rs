@@ -277,7 +277,9 @@ impl Node {
     /// Asserts that a daemon that ended cleanly has left nothing to run, and nobody who runs.
     #[track_caller]
     pub fn assert_nothing_runs(&self) {
-        let left: Vec<_> = fs::read_dir(self.run_dir()).unwrap().flatten().collect();
+        // Containers and units outlive the daemon, and so does the record of their versions.
+        let left = fs::read_dir(self.run_dir()).unwrap().flatten();
+        let left: Vec<_> = left.filter(|file| file.file_name() != "consumers.json").collect();
         assert!(left.is_empty(), "left in the run directory: {left:?}");
         let running = processes::with_argument(self.scratch.name());
         assert!(running.is_empty(), "processes {running:?} still run");
