@@ -14,8 +14,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, block_in_place};
+use tokio::time::{Instant, sleep, sleep_until};
 use vault_core::places::LimitKey;
 
 use super::per_key::PerKey;
@@ -39,13 +40,37 @@ struct Account {
     is_slow: bool,
     /// Its steps that are running.
     running: u32,
+    /// Its steps wait in this line. If all of them watched the clock, each step would wake all.
+    line: Arc<Semaphore>,
+}
+
+impl Account {
+    /// Returns when to look again, unless a step may begin now.
+    fn blocked_until(&self, threads: u32) -> Option<Instant> {
+        let now = Instant::now();
+        if self.paid_at > now + BURST {
+            return Some(self.paid_at);
+        }
+        (self.is_slow && self.running >= threads).then(|| now + BURST)
+    }
+}
+
+/// Returns once this is the first in the caller's line, and a step may begin.
+async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
+    let line = Arc::clone(&account.lock().line);
+    let _first = line.acquire().await;
+    let blocked_until = || account.lock().blocked_until(threads);
+    while let Some(until) = blocked_until() {
+        sleep_until(until).await;
+    }
 }
 
 /// Polls one call or one stream at its caller's pace.
 pub(crate) struct Pace {
     account: Arc<Mutex<Account>>,
     threads: u32,
-    rest: Option<Pin<Box<Sleep>>>,
+    /// A task of its own, so that a stream which is not polled does not hold up the line.
+    rest: Option<JoinHandle<()>>,
 }
 
 impl Paces {
@@ -54,7 +79,10 @@ impl Paces {
     }
 
     pub(crate) fn of(&self, key: LimitKey) -> Pace {
-        let new = || Mutex::new(Account { paid_at: Instant::now(), is_slow: false, running: 0 });
+        let new = || {
+            let (paid_at, line) = (Instant::now(), Arc::new(Semaphore::new(1)));
+            Mutex::new(Account { paid_at, is_slow: false, running: 0, line })
+        };
         Pace { account: self.by_caller.of(key, new), threads: self.threads, rest: None }
     }
 }
@@ -95,22 +123,21 @@ impl Pace {
     /// Waits until a step may begin, and returns whether the caller is slow.
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         loop {
-            let (now, mut account) = (Instant::now(), self.account.lock());
-            let until = if account.paid_at > now + BURST {
-                account.paid_at
-            } else if account.is_slow && account.running >= self.threads {
-                // The longer the running step has lasted, the less often it is worth a look.
-                now + now.saturating_duration_since(account.paid_at).clamp(BURST, 50 * BURST)
-            } else {
+            let waited = self.rest.as_mut().map(|rest| Pin::new(rest).poll(context));
+            let waited = ready!(waited.unwrap_or(Poll::Ready(Ok(()))));
+            self.rest = None;
+            if waited.is_err() {
+                // The runtime is shutting down.
+                return Poll::Pending;
+            }
+            let mut account = self.account.lock();
+            if account.blocked_until(self.threads).is_none() {
                 account.running += 1;
-                account.paid_at = account.paid_at.max(now);
-                self.rest = None;
+                account.paid_at = account.paid_at.max(Instant::now());
                 return Poll::Ready(account.is_slow);
-            };
+            }
             drop(account);
-            let rest = self.rest.get_or_insert_with(|| Box::pin(sleep_until(until)));
-            rest.as_mut().reset(until);
-            ready!(rest.as_mut().poll(context));
+            self.rest = Some(tokio::spawn(wait_in_line(Arc::clone(&self.account), self.threads)));
         }
     }
 
@@ -162,6 +189,28 @@ mod tests {
             finished.recv_timeout(Duration::from_mins(1))
         };
         assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_waiting_steps_of_a_caller_are_not_all_woken_for_each_one() {
+        let (paces, polls) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
+        let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
+        futures_util::future::join_all((0..100).map(start)).await;
+        let polls = polls.load(Ordering::Relaxed);
+        assert!(polls < 1_000, "{polls} polls");
+    }
+
+    async fn count_polls(mut pace: Pace, polls: Arc<AtomicUsize>) {
+        let polled = std::future::poll_fn(|context| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            pace.poll(context, sleep_step)
+        });
+        polled.await;
+    }
+
+    fn sleep_step(_: &mut Context<'_>) -> Poll<()> {
+        std::thread::sleep(5 * BURST);
+        Poll::Ready(())
     }
 
     #[tokio::test]
