@@ -292,6 +292,10 @@ fn a_supervisor_that_dies_leaves_a_daemon_that_serves_and_nothing_stays_after_bo
     alone.signal(Signal::KILL).unwrap();
     wait_until("nothing of the task is left", || with_argument(&marker).is_empty());
     node.assert_no_mount();
+    // Its tasks can end before its last thread has.
+    let lock = fs::File::open(node.state_dir().join("lock")).unwrap();
+    wait_until("the killed daemon has released its directory", || lock.try_lock().is_ok());
+    lock.unlock().unwrap();
     let daemon = node.start();
     node.logs_with("web", "reads two");
     daemon.end();
