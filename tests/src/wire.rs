@@ -132,6 +132,14 @@ impl Wire {
         Ok(Stream { wire: self, answers: answers?.into_inner() })
     }
 
+    /// Reads a stream until it ends or fails, for at most this long.
+    pub fn drain(&self, path: &str, message: Vec<u8>, most: Duration) {
+        if let Ok(Stream { mut answers, .. }) = self.stream(path, message) {
+            let all = async { while let Ok(Some(_)) = answers.message().await {} };
+            self.runtime.block_on(async { tokio::time::timeout(most, all).await.ok() });
+        }
+    }
+
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
         let grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let mut grpc = grpc.max_encoding_message_size(usize::MAX);

@@ -3,6 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::manager::{Founding, Limits, Manager, init_cluster};
+use crate::os::disk_space::Space;
+use crate::storage::log;
+
 /// A new folder, removed with this value.
 pub(crate) struct TestFolder(PathBuf);
 
@@ -74,4 +78,26 @@ pub(crate) fn credentials_as(node: &str, role: pki::leaf::Role) -> crate::tls::C
     let public = SigningKey::parse(own.expose(), &random).unwrap().public_key();
     let chain = issue_leaf(&plan, &public, &roots, &root_key).unwrap();
     crate::tls::Credentials { chain, key: own.expose().to_vec().into(), roots }
+}
+
+/// Small limits, with a memory budget of 1 MiB.
+pub(crate) fn limits(path: &Path) -> Limits {
+    let space = Space::watch(path.to_owned()).unwrap();
+    let log =
+        log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, ..log::Options::default() };
+    Limits {
+        memory_budget: 1 << 20,
+        prefix_share: 100,
+        space,
+        log,
+        meters: std::sync::Arc::default(),
+        audit: crate::audit::Settings::default(),
+    }
+}
+
+/// Creates a cluster of one manager.
+pub(crate) async fn manager(folder: &TestFolder) -> Manager {
+    let founding =
+        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
+    init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap()
 }

@@ -265,12 +265,27 @@ fn one_identity_that_floods_a_log_evicts_no_record_of_another() {
 }
 
 #[test]
+fn records_that_are_rescued_one_by_one_pay_for_their_padding() {
+    let folder = testing::folder();
+    let home = home(&folder);
+    let full = home.open(Log::Changes, &mut |_| {}).unwrap();
+    full.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
+    let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
+    (1..=600).for_each(|number| rescue.save(&full.chain, number..=number).unwrap());
+    // A share is 2 MiB, and each write takes a block of 4 KiB.
+    assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
+}
+
+fn home(folder: &TestFolder) -> Home {
+    let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
+    Home { place, key: key(), fault: |fault| panic!("{fault}"), pulses: Default::default() }
+}
+
+#[test]
 fn a_large_audit_takes_records_while_it_is_read_and_writes_each_once() {
     let folder = testing::folder();
     open(&folder).written(vec![change(1)]);
-    let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
-    let home =
-        Home { place, key: key(), fault: |fault| panic!("{fault}"), pulses: Default::default() };
+    let home = home(&folder);
     assert!(!home.is_large().unwrap());
     (0..50).for_each(|n| std::fs::write(folder.path().join(format!("reads/{n}")), "").unwrap());
     assert!(home.is_large().unwrap());

@@ -65,35 +65,13 @@ async fn raise(manager: &Manager, members: &[Level], version: &str) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manager::{Founding, Limits, init_cluster};
-    use crate::os::disk_space::Space;
-    use crate::storage::log;
-    use crate::testing;
-
-    fn limits(path: &std::path::Path) -> Limits {
-        let space = Space::watch(path.to_owned()).unwrap();
-        let log = log::Options {
-            segment_bytes: 256 << 10,
-            batch_bytes: 64 << 10,
-            ..log::Options::default()
-        };
-        Limits {
-            memory_budget: 1 << 20,
-            prefix_share: 100,
-            space,
-            log,
-            meters: Arc::default(),
-            audit: crate::audit::Settings::default(),
-        }
-    }
+    use crate::testing::{self, limits};
 
     // Cases 40, 49.
     #[tokio::test]
     async fn a_program_that_cannot_follow_does_not_start_and_says_which_version_can() {
         let folder = testing::folder();
-        let founding =
-            Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
-        let manager = init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap();
+        let manager = testing::manager(&folder).await;
         raise(&manager, &[Level::FIRST], "0.1.0").await.unwrap();
         let view = manager.read().await.unwrap();
         assert_eq!((view.state.level(), view.state.index()), (Level::FIRST, view.state.index()));

@@ -50,8 +50,39 @@ impl Drop for Turn {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use vault_core::access::Caller;
+    use vault_core::command::Actor;
+    use vault_core::name::SecretName;
+    use vault_core::seal::Plaintext;
+    use vault_core::versioned::Class;
 
     use super::*;
+    use crate::manager::{CallError, NewSecret, RequestContext, access};
+    use crate::testing;
+
+    #[tokio::test]
+    async fn commands_that_wait_for_their_turn_count_against_the_memory_budget() {
+        let folder = testing::folder();
+        let manager = testing::manager(&folder).await;
+        let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::NOBODY };
+        let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
+        let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
+        let _busy = manager.turns.take(key.unwrap(), COST_MAX).await;
+        let create = |name| {
+            let config = NewSecret {
+                name: SecretName::parse(name).unwrap(),
+                labels: vault_core::labels::Labels::default(),
+                limit: vault_core::versioned::VersionLimit::default(),
+                is_template: false,
+                driver: None,
+                value: Plaintext::new(vec![0; 600_000]),
+            };
+            Box::pin(manager.create_secrets(context.clone(), Class::Config, vec![config]))
+        };
+        let mut first = create("first");
+        assert!(first.as_mut().now_or_never().is_none(), "it waits for its turn");
+        assert!(matches!(create("second").now_or_never(), Some(Err(CallError::NoRoom(_)))));
+    }
 
     #[tokio::test]
     async fn an_expensive_command_holds_back_its_caller_alone_even_if_it_hangs_up() {

@@ -55,8 +55,8 @@ impl Attacker {
         }
     }
 
-    /// Does one round of one kind of change. Many are refused, which is part of the attack.
-    fn change(&self, kind: usize, round: usize) {
+    /// Does one round of one kind of attack. Many are refused, which is part of it.
+    fn round(&self, kind: usize, round: usize) {
         match kind {
             0 => {
                 let lines: Vec<_> =
@@ -77,6 +77,15 @@ impl Attacker {
                 );
                 self.run("service update -d --force --update-parallelism 0 shop-loop", &[], b"");
                 self.run("service rm shop-many", &[], b"");
+            }
+            4 => {
+                let lists = ["service ps --no-trunc shop-loop", "service ls", "secret ls"];
+                drop(self.0.docker(lists[round % lists.len()], b""));
+            }
+            5 => {
+                let name = format!("shop-docker-{}", round % 8);
+                self.0.docker(&format!("config create {name} -"), &vec![b'x'; 400_000]);
+                self.0.docker(&format!("config rm {name}"), b"");
             }
             _ => {
                 let variables: Vec<_> = (0..9)
@@ -106,6 +115,17 @@ fn reads() -> [(&'static str, Vec<u8>); 4] {
     ]
 }
 
+/// The streams that a developer may open.
+fn streams() -> [(&'static str, Vec<u8>); 3] {
+    let reference = || "shop-loop".to_owned();
+    let logs = v1::LogsRequest { reference: reference(), follow: true, ..Default::default() };
+    [
+        ("/coffer.v1.Events/Watch", Vec::new()),
+        ("/coffer.v1.Services/Logs", logs.encode_to_vec()),
+        ("/coffer.v1.Services/Watch", tests::wire::field(1, reference().as_bytes())),
+    ]
+}
+
 /// Ends the attack, also when the test fails.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
@@ -113,6 +133,10 @@ impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+fn pairs<'a, A, B>(left: &'a [A], right: &'a [B]) -> impl Iterator<Item = (&'a A, &'a B)> {
+    left.iter().flat_map(move |one| right.iter().map(move |other| (one, other)))
 }
 
 fn timed(work: impl FnOnce()) -> Duration {
@@ -129,6 +153,7 @@ fn term(node: &Node) -> Option<u64> {
 fn a_noisy_neighbor_stops_neither_the_cluster_nor_another_teams_rotations() {
     let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
     let Some(nodes) = serving_nodes::<3>() else { return };
+    let Some(_) = tests::engine::docker() else { return };
     let nodes = nodes.map(|node| {
         let settings = [
             ("COFFERD_API_ADDR", api_addr(&node)),
@@ -145,20 +170,26 @@ fn a_noisy_neighbor_stops_neither_the_cluster_nor_another_teams_rotations() {
     let wires = nodes.each_ref().map(|node| mallory.0.wire(node));
     let (first_term, is_over, reads) = (term(root), AtomicBool::new(false), reads());
     mallory.prepare();
+    let (listeners, streams) = (nodes.each_ref().map(|node| mallory.0.wire(node)), streams());
+    let _never_read: Vec<_> = pairs(&listeners, &streams)
+        .map(|(wire, (path, message))| wire.stream(path, message.clone()).unwrap())
+        .collect();
 
     let (mut rotations, of_root) = thread::scope(|scope| {
         let _stop = StopOnDrop(&is_over);
         let rounds = || (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
-        for kind in 0..5 {
+        for kind in 0..7 {
             let mallory = &mallory;
-            scope.spawn(move || rounds().for_each(|round| mallory.change(kind, round)));
+            scope.spawn(move || rounds().for_each(|round| mallory.round(kind, round)));
         }
-        for (wire, (path, message)) in
-            wires.iter().flat_map(|wire| reads.iter().map(move |read| (wire, read)))
-        {
+        for (wire, (path, message)) in pairs(&wires, &reads) {
             for _ in 0..CALLS_AT_ONCE {
                 scope.spawn(move || rounds().for_each(|_| drop(wire.call(path, message.clone()))));
             }
+        }
+        for (wire, (path, message)) in pairs(&wires, &streams) {
+            let drain = move |_| wire.drain(path, message.clone(), Duration::from_secs(2));
+            scope.spawn(move || rounds().for_each(drain));
         }
         let end = Instant::now() + Duration::from_secs(long.unwrap_or(5));
         let rotations = (0..).take_while(|_| Instant::now() < end).map(|round: u32| {

@@ -48,7 +48,7 @@ fn id(n: u8) -> ObjectId {
     ObjectId::from_entropy(entropy(n))
 }
 
-fn new_secret(n: u8, name: &str) -> NewObject {
+pub(crate) fn new_secret(n: u8, name: &str) -> NewObject {
     NewObject {
         id: id(n),
         name: SecretName::parse(name).unwrap(),

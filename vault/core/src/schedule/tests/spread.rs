@@ -96,3 +96,35 @@ fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
     let assignments = bench.state.assignments(node_id(0));
     assert_eq!(assignments.values().filter(|task| task.versions[0] == Some(2)).count(), 1);
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "two durations are compared")]
+fn the_cost_of_deciding_canaries_adds_up_with_grants_and_does_not_multiply() {
+    use crate::command::{NewObject, NewVersion};
+    use crate::state::tests::{new_secret, new_version};
+    use crate::versioned::Class;
+    let id = |number: u16| ObjectId::parse(&format!("{number:025}")).unwrap();
+    let time = |canaries: u16, services: u8| {
+        let mut bench = Bench::with_replicas(0);
+        let secret = |number| NewObject { id: id(number), ..new_secret(0, &format!("s{number}")) };
+        bench.apply(0, Action::Create(Class::Secret, (0..=canaries).map(secret).collect()));
+        for number in 0..services {
+            let grants = (0..1_000).map(|file| grant(id(0), "s0", &format!("f{file}"))).collect();
+            let spec = ServiceSpec { replicas: 0, ..granting(&format!("w{number}"), grants) };
+            bench.apply(0, Action::CreateService(web(number), Box::new(spec)));
+        }
+        let canary =
+            |number| NewVersion { id: id(number), activate: false, canary: 1, ..new_version(0, 2) };
+        bench.apply(0, Action::Rotate(Class::Secret, (1..=canaries).map(canary).collect()));
+        assert_eq!(bench.state.canaries(Class::Secret).count(), usize::from(canaries));
+        assert_eq!(bench.state.services().iter().count(), usize::from(services) + 1);
+        let once = |_| {
+            let begun = std::time::Instant::now();
+            crate::rollout::decide(&bench.state, Timestamp::default(), &mut <_>::default());
+            begun.elapsed()
+        };
+        (0..5).map(once).min().unwrap()
+    };
+    let (apart, together) = (time(2_000, 0) + time(1, 8), time(2_000, 8));
+    assert!(together < 10 * apart, "{together:?} against {apart:?}");
+}
