@@ -124,9 +124,6 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
                 () = other_end.gone() => {}
             }
         };
-        match key {
-            Some(key) => daemon.callers.spawn(daemon.paces.of(key).run(serving)),
-            None => tokio::spawn(serving),
-        };
+        daemon.spawn_for(key, serving);
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
 use vault_core::access::{AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who};
 use vault_core::command::Actor;
+use vault_core::places::LimitKey;
 use vault_core::state::State;
 
 use super::convert::request_context;
@@ -190,6 +191,19 @@ impl Reader {
 }
 
 impl Daemon {
+    /// Starts work for a caller, such as the source of a stream. Unless it is root's, it runs off
+    /// Raft's threads and at that caller's pace.
+    pub(super) fn spawn_for(
+        &self,
+        payer: Option<LimitKey>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        match payer {
+            Some(key) => self.callers.spawn(self.paces.of(key).run(work)),
+            None => tokio::spawn(work),
+        };
+    }
+
     /// A view as new as a call needs it, and what its caller may do there.
     pub(super) fn view_for<T>(
         &self,

@@ -234,7 +234,7 @@ impl Visit {
         };
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
-        let admitted = Admitted { actor, audited: Arc::default() };
+        let admitted = Admitted { actor, audited: Arc::default(), key };
         Self { call, admitted, key, rights: Rights::default() }
     }
 

@@ -13,6 +13,7 @@ use vault_core::labels::Labels;
 use vault_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
 use vault_core::name::{Folded, SecretName};
 use vault_core::node::{Availability, Node, NodeStatus, Role};
+use vault_core::places::LimitKey;
 use vault_core::request::RequestId;
 use vault_core::service::TaskSpec;
 use vault_core::state::{Holder, Holding, State};
@@ -38,6 +39,13 @@ pub(super) const HIDDEN: &str = "(hidden)";
 pub(super) struct Admitted {
     pub actor: Actor,
     pub audited: Arc<Audited>,
+    /// The account that pays for the call. Root has none.
+    pub key: Option<LimitKey>,
+}
+
+/// Returns the account that pays for work which a call starts.
+pub(super) fn payer<T>(request: &Request<T>) -> Option<LimitKey> {
+    request.extensions().get::<Admitted>().and_then(|admitted| admitted.key)
 }
 
 /// Beside the answer of a call that only said what it would do.

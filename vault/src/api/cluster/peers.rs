@@ -10,6 +10,7 @@ use vault_core::id::ServiceId;
 use vault_core::limits::HOST_BYTES_MAX;
 use vault_core::manager_list::ListedManager;
 use vault_core::node::{KeyPin, Node, is_one_word};
+use vault_core::places::LimitKey;
 use vault_core::seat::SeatChange;
 
 use super::callers::{claim_of, member, recorded};
@@ -137,11 +138,14 @@ impl Managers for Daemon {
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view) = self.view().await?;
-        member(&request, &manager, &view.state)?;
+        let peer = member(&request, &manager, &view.state)?;
         let asked = request.into_inner();
         let service = ServiceId::parse(&asked.reference);
         let service = service.map_err(|_| Status::invalid_argument("not the ID of a service"))?;
-        Ok(Response::new(logs::here(self.output(manager), service, logs::range_of(&asked))))
+        let (lines, work) = logs::here(self.output(manager), service, logs::range_of(&asked));
+        // The manager asks for one of its callers, who may be any tenant.
+        self.spawn_for(Some(LimitKey::Node(peer)), work);
+        Ok(Response::new(lines))
     }
 
     async fn hello(

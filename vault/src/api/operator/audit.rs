@@ -38,7 +38,7 @@ impl AuditService for Daemon {
         request: Request<v1::AuditQuery>,
     ) -> Result<Response<Self::QueryStream>, Status> {
         let (reader, is_root) = (Reader::of(self, &request), convert::is_owner(&request));
-        let asked = request.into_inner();
+        let (payer, asked) = (convert::payer(&request), request.into_inner());
         let is_of_own_opens = asked.logs == [OPENS] && asked.node == nodes::SELF;
         // A worker knows no bindings.
         let reader = if is_of_own_opens { reader.ok() } else { Some(reader?) };
@@ -52,7 +52,7 @@ impl AuditService for Daemon {
             Nodes { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
         let query = Query::parse(asked, nodes).await?;
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(query.answer(sender));
+        self.spawn_for(payer, query.answer(sender));
         let answers = ReceiverStream::new(waiting);
         Ok(Response::new(match reader {
             Some(reader) => {

@@ -11,6 +11,7 @@ use vault_core::event::{Change, Event, EventAction};
 use vault_core::time::Timestamp;
 
 use crate::api::admission::{Answers, Reader};
+use crate::api::convert::payer;
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::events::{Events, EventsGone, Place};
@@ -32,7 +33,7 @@ impl EventsService for Daemon {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
         let reader = Reader::of(self, &request)?;
-        let events = manager.consensus().events().clone();
+        let (events, payer) = (manager.consensus().events().clone(), payer(&request));
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
         let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
         let rest = end.map(|end| clock::between(clock::now(), end));
@@ -47,7 +48,7 @@ impl EventsService for Daemon {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
         let sending = send((events, reader.clone()), first, until, sender);
-        tokio::spawn(async move {
+        self.spawn_for(payer, async move {
             match rest.filter(|_| !only_past) {
                 // It is over then, whatever was still to come.
                 Some(rest) => drop(timeout(rest, sending).await),

@@ -32,6 +32,8 @@ pub(in crate::api) const WAITING_KIB: usize = 2 * LINES_WAITING_MAX * LINE_KIB_M
 const ANSWER_MAX: Duration = Duration::from_mins(1);
 /// Between two looks for nodes that came back, and between two tries to reach a manager.
 const AGAIN: Duration = Duration::from_secs(1);
+/// Between two scans of a service's tasks, however often the state changes.
+const SCAN_PAUSE: Duration = Duration::from_millis(100);
 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
 type Sender = mpsc::Sender<Result<LogsChunk, Status>>;
@@ -41,10 +43,14 @@ pub(in crate::api) fn range_of(asked: &LogsRequest) -> Range {
     Range { tail: asked.tail, since, follow: asked.follow }
 }
 
-/// From all nodes.
-pub(in crate::api) fn everywhere(output: Output, service: ServiceId, range: Range) -> Chunks {
+/// Returns the output of all nodes, and the work that gathers it.
+pub(in crate::api) fn everywhere(
+    output: Output,
+    service: ServiceId,
+    range: Range,
+) -> (Chunks, impl Future<Output = ()>) {
     let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
-    tokio::spawn(async move {
+    let work = async move {
         let view = output.manager.consensus().view();
         let leader = output.manager.consensus().standing().leader;
         let mut sources = JoinSet::new();
@@ -63,21 +69,25 @@ pub(in crate::api) fn everywhere(output: Output, service: ServiceId, range: Rang
             missing.extend(more.unwrap_or_default());
         }
         say_missing(missing, &chunks).await;
-    });
-    ReceiverStream::new(waiting)
+    };
+    (ReceiverStream::new(waiting), work)
 }
 
-/// From this node, and from workers that have their sessions here.
-pub(in crate::api) fn here(output: Output, service: ServiceId, range: Range) -> Chunks {
+/// The same for this node, and for workers that have their sessions here.
+pub(in crate::api) fn here(
+    output: Output,
+    service: ServiceId,
+    range: Range,
+) -> (Chunks, impl Future<Output = ()>) {
     let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
-    tokio::spawn(async move {
+    let work = async move {
         let near = near(output, service, range, chunks.clone());
         tokio::select! {
             missing = near => say_missing(missing, &chunks).await,
             () = chunks.closed() => {}
         }
-    });
-    ReceiverStream::new(waiting)
+    };
+    (ReceiverStream::new(waiting), work)
 }
 
 /// Half of an answer must not look like all of it.
@@ -267,6 +277,7 @@ async fn workers(
         }
         let seen = view.state.workload_index();
         drop(view);
+        sleep(SCAN_PAUSE).await;
         tokio::select! {
             changed = views.wait_for(|view| view.state.workload_index() != seen) => {
                 if changed.is_err() { return BTreeSet::new() }

@@ -200,7 +200,9 @@ impl Services for Daemon {
         let needs = service.needs_for_logs();
         let require = move |rights: &Rights| needs.iter().try_for_each(|need| rights.require(need));
         require(&rights).or_status()?;
-        let lines = logs::everywhere(self.output(manager), service.id, logs::range_of(asked));
+        let (lines, work) =
+            logs::everywhere(self.output(manager), service.id, logs::range_of(asked));
+        self.spawn_for(convert::payer(&request), work);
         let lines = reader.while_allowed(lines, require);
         Ok(convert::showing(lines, service.id.object(), service.spec.name.as_str()))
     }
