@@ -448,7 +448,10 @@ impl Manager {
         let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
-                Some(self.turns.take(key, cost).await)
+                let turn = self.turns.take(key, cost).await;
+                // Raft runs on another thread, and would write each command as it arrives.
+                tokio::task::yield_now().await;
+                Some(turn)
             }
             None => None,
         };

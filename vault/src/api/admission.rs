@@ -72,6 +72,8 @@ pub(super) async fn admit(
         let waited = Box::pin(timeout(MAJORITY_PATIENCE, manager.consensus().catch_up())).await;
         waited.ok().and_then(Result::ok)
     } else {
+        // Lets calls that arrived together share one request to Raft, which is on another thread.
+        tokio::task::yield_now().await;
         Some(manager.catch_up().await?)
     };
     Ok(judged(newest))
