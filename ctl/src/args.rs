@@ -32,90 +32,44 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::ArgMatches;
-use clap::Args;
-use clap::CommandFactory;
-use clap::FromArgMatches;
-use clap::Parser;
-use clap::Subcommand;
-use clap::ValueEnum;
 use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::external::parse_external;
-use crate::host;
-use crate::host::Choice;
-use crate::host::Reading;
-use crate::host::Said;
+use crate::host::{self, Choice, Reading, Said};
 use crate::limits::PASSWORD_CHARACTERS;
-pub(crate) use access::AccessCommand;
-pub(crate) use access::BindingArgs;
-pub(crate) use access::GroupCommand;
-pub(crate) use access::InviteArgs;
-pub(crate) use access::RightArgs;
-pub(crate) use access::UpdateIdentityArgs;
-pub(crate) use access::trust;
-pub(crate) use amount::parse_bytes;
-pub(crate) use amount::parse_cpus;
-pub(crate) use amount::parse_share;
+pub(crate) use access::{
+    AccessCommand, BindingArgs, GroupCommand, InviteArgs, RightArgs, UpdateIdentityArgs, trust,
+};
+pub(crate) use amount::{parse_bytes, parse_cpus, parse_share};
 pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};
-pub(crate) use backup::BackupCommand;
-pub(crate) use backup::BackupKeyArgs;
-pub(crate) use backup::SaveBackupArgs;
-pub(crate) use backup::SwarmSettingsArgs;
-pub(crate) use backup::UpdateSwarmArgs;
 use backup::parse_time;
-pub(crate) use ca::CaArgs;
-pub(crate) use ca::CaCommand;
-pub(crate) use ca::CaLogArgs;
+pub(crate) use backup::{
+    BackupCommand, BackupKeyArgs, SaveBackupArgs, SwarmSettingsArgs, UpdateSwarmArgs,
+};
+pub(crate) use ca::{CaArgs, CaCommand, CaLogArgs};
 pub(crate) use container::Registry;
-pub(crate) use container_values::capability;
-pub(crate) use container_values::parse_port;
+pub(crate) use container_values::{capability, parse_port};
 pub(crate) use duration::parse as parse_duration;
 pub(crate) use external::ExternalCa;
-pub(crate) use import::ImportArgs;
-pub(crate) use import::ImportCommand;
-pub(crate) use import::ImportDockerArgs;
-pub(crate) use import::ImportVaultArgs;
+pub(crate) use import::{ImportArgs, ImportCommand, ImportDockerArgs, ImportVaultArgs};
 pub(crate) use join::JoinArgs;
-pub(crate) use login::CanIArgs;
-pub(crate) use login::ContextCommand;
-pub(crate) use login::LoginArgs;
-pub(crate) use login::LoginCommand;
+pub(crate) use login::{CanIArgs, ContextCommand, LoginArgs, LoginCommand};
 pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
-pub(crate) use policy::PolicyCommand;
-pub(crate) use policy::RequestArgs;
-pub(crate) use policy::RequestCommand;
-pub(crate) use reading::ExecArgs;
-pub(crate) use reading::ExportArgs;
-pub(crate) use reading::ReadSecretArgs;
-pub(crate) use reading::SecretCommand;
+pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
+pub(crate) use reading::{ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
 pub(crate) use refused::NO_TICKETS;
 pub(crate) use root::RootArgs;
-pub(crate) use service::CreateServiceArgs;
-pub(crate) use service::LogsArgs;
-pub(crate) use service::RunArgs;
-pub(crate) use service::ServiceCommand;
-pub(crate) use service::UpdateServiceArgs;
-pub(crate) use service::WaitArgs;
+pub(crate) use service::{
+    CreateServiceArgs, LogsArgs, RunArgs, ServiceCommand, UpdateServiceArgs, WaitArgs,
+};
 pub(crate) use settings::SettingArgs;
-pub(crate) use stack::ComposeArgs;
-pub(crate) use stack::DeployArgs;
-pub(crate) use stack::Prune;
-pub(crate) use stack::StackCommand;
-pub(crate) use stream::EventsArgs;
-pub(crate) use stream::Since;
-pub(crate) use token::CreateTokenArgs;
-pub(crate) use token::JoinTokenArgs;
-pub(crate) use token::TokenCommand;
-pub(crate) use value::ChangeArgs;
-pub(crate) use value::CreateArgs;
-pub(crate) use value::RotateArgs;
-pub(crate) use value::ValueCommand;
-pub(crate) use volume::CreateVolumeArgs;
-pub(crate) use volume::UpdateVolumeArgs;
-pub(crate) use volume::VolumeCommand;
-pub(crate) use words::Words;
-pub(crate) use words::parse as parse_words;
+pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
+pub(crate) use stream::{EventsArgs, Since};
+pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
+pub(crate) use value::{ChangeArgs, CreateArgs, RotateArgs, ValueCommand};
+pub(crate) use volume::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
+pub(crate) use words::{Words, parse as parse_words};
 
 /// A secrets vault for a cluster: secrets, services that read them, and the nodes that run them
 #[derive(Debug, Parser)]
@@ -479,8 +433,7 @@ pub(crate) fn parse(
 
 #[cfg(test)]
 mod tests {
-    use vault_core::limits::PAGE_DEFAULT;
-    use vault_core::limits::VERSIONS_KEPT_DEFAULT;
+    use coffer_core::limits::{PAGE_DEFAULT, VERSIONS_KEPT_DEFAULT};
 
     use super::*;
 

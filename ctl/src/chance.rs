@@ -1,8 +1,7 @@
 //! Random bytes from the kernel, for passwords, keys of logins, request IDs and names that nobody can guess.
 
 use ring::rand::SystemRandom;
-use rustix::rand::GetRandomFlags;
-use rustix::rand::getrandom;
+use rustix::rand::{GetRandomFlags, getrandom};
 
 /// So many random bytes; at most 256, which the kernel gives whole.
 pub(crate) fn bytes<const N: usize>() -> [u8; N] {

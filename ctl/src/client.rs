@@ -28,79 +28,41 @@ use std::os::unix::fs::FileTypeExt;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use coffer_pki::token::RootDigest;
+use coffer_proto::v1;
+use coffer_proto::v1::swarm_client::SwarmClient;
 use hyper_util::rt::TokioIo;
-use pki::token::RootDigest;
-use proto::v1;
-use proto::v1::swarm_client::SwarmClient;
-use tokio::io::AsyncRead;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use tonic::Code;
-use tonic::Request;
-use tonic::Response;
-use tonic::Status;
 use tonic::metadata::MetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport;
-use tonic::transport::Endpoint;
-use tonic::transport::Uri;
+use tonic::transport::{self, Endpoint, Uri};
+use tonic::{Code, Request, Response, Status};
 use zeroize::Zeroizing;
 
-use crate::args::SwarmSettingsArgs;
-use crate::args::UpdateSwarmArgs;
+use crate::args::{SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::context::Context;
-use crate::host::Host;
-use crate::host::Place;
-use crate::host::Reading;
+use crate::host::{Host, Place, Reading};
 use crate::human::os_error;
-use crate::limits::CALL_DEADLINE;
-use crate::limits::JOIN_DEADLINE;
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::objects::Initialized;
-use crate::objects::JoinTokens;
-use crate::objects::KeyStatus;
-use crate::objects::LockedDisks;
-use crate::objects::PendingKey;
-use crate::objects::UnlockKeys;
-use crate::session::LoginEnded;
-use crate::session::Session;
-pub(crate) use access::Binding;
-pub(crate) use access::CanIResponse;
-pub(crate) use access::GrantResponse;
-pub(crate) use access::IdentityChange;
-pub(crate) use access::RightHolder;
-pub(crate) use access::Subject;
-pub(crate) use access::WhoAmIResponse;
-pub(crate) use access::binding;
-pub(crate) use backup::BackupKey;
-pub(crate) use backup::Restored;
-pub(crate) use backup::SendError;
-pub(crate) use login::Answered;
-pub(crate) use login::Entrance;
-pub(crate) use login::LoginRequest;
-pub(crate) use login::LoginResponse;
-pub(crate) use policy::AccessRequest;
-pub(crate) use policy::Effect;
-pub(crate) use policy::FactChange;
-pub(crate) use policy::PolicyPlan;
-pub(crate) use policy::Sample;
-pub(crate) use proto::v1::BackupHeader;
-pub(crate) use proto::v1::BackupState;
-pub(crate) use proto::v1::ControllerState;
-pub(crate) use proto::v1::ManagerState;
-pub(crate) use proto::v1::StatusResponse;
-pub(crate) use proto::v1::Warning;
-pub(crate) use proto::v1::{RollbackStep, VolumeConsumer, VolumeStatus};
+use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, REQUEST_BYTES_MAX};
+use crate::objects::{Initialized, JoinTokens, KeyStatus, LockedDisks, PendingKey, UnlockKeys};
+use crate::session::{LoginEnded, Session};
+pub(crate) use access::{
+    Binding, CanIResponse, GrantResponse, IdentityChange, RightHolder, Subject, WhoAmIResponse,
+    binding,
+};
+pub(crate) use backup::{BackupKey, Restored, SendError};
+pub(crate) use coffer_proto::v1::{
+    BackupHeader, BackupState, ControllerState, ManagerState, RollbackStep, StatusResponse,
+    VolumeConsumer, VolumeStatus, Warning,
+};
+pub(crate) use login::{Answered, Entrance, LoginRequest, LoginResponse};
+pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 pub(crate) use reading::ReadSecret;
 pub(crate) use services::LogLines;
 pub(crate) use streams::Answers;
-pub(crate) use trust::AccessToken;
-pub(crate) use trust::AddedLogin;
-pub(crate) use trust::Issuer;
-pub(crate) use trust::ListedIssuer;
-pub(crate) use trust::NewLogin;
-pub(crate) use trust::NewWay;
+pub(crate) use trust::{AccessToken, AddedLogin, Issuer, ListedIssuer, NewLogin, NewWay};
 
 /// Why a call brought no answer that can be used.
 #[derive(Debug, thiserror::Error)]

@@ -4,13 +4,11 @@
 
 use std::marker::PhantomData;
 
+use coffer_proto::bound::Bounded;
+use coffer_proto::codec::BoundedDecoder;
 use prost::Message;
-use proto::bound::Bounded;
-use proto::codec::BoundedDecoder;
 use tonic::Status;
-use tonic::codec::Codec;
-use tonic::codec::EncodeBuf;
-use tonic::codec::Encoder;
+use tonic::codec::{Codec, EncodeBuf, Encoder};
 
 /// A message that can wipe its secret bytes.
 pub(crate) trait Wipe {

@@ -32,22 +32,16 @@ mod token;
 pub(crate) mod versioned;
 mod volume;
 
-use crate::args::BackupCommand;
-use crate::args::Command;
-use crate::args::JoinTokenArgs;
-use crate::args::LoginCommand;
-use crate::args::NO_TICKETS;
-use crate::args::NodeCommand;
-use crate::args::SecretCommand;
-use crate::args::ServiceCommand;
-use crate::args::SwarmCommand;
+use coffer_core::versioned::Class;
+
+use crate::args::{
+    BackupCommand, Command, JoinTokenArgs, LoginCommand, NO_TICKETS, NodeCommand, SecretCommand,
+    ServiceCommand, SwarmCommand,
+};
 use crate::commands::tasks::Of;
 use crate::exit::Failure;
-use crate::host::Choice;
-use crate::host::Host;
-use crate::host::Reading;
+use crate::host::{Choice, Host, Reading};
 use crate::out;
-use vault_core::versioned::Class;
 
 /// Runs one command to its end.
 pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure> {

@@ -1,7 +1,6 @@
 //! What could be typed next: by the same description of the command line that reads it.
 
-use clap::Arg;
-use clap::Command;
+use clap::{Arg, Command};
 
 /// What fits at the cursor.
 #[derive(Debug, PartialEq, Eq)]

@@ -13,20 +13,19 @@ mod variables;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::Map;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::limits::COMPOSE_BYTES_MAX;
 use crate::objects::Labels;
+use coffer_core::versioned::Class;
 use container::Beside;
 pub(crate) use given::ComposeError;
 use given::Place;
 use network::Networks;
 pub(crate) use service::StackService;
-pub(crate) use value::Source;
-pub(crate) use value::StackValue;
+pub(crate) use value::{Source, StackValue};
+
 use variables::Variables;
-use vault_core::versioned::Class;
 
 /// On each part of a stack: the stack's name. Docker's clients look for it, too.
 pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
@@ -146,9 +145,9 @@ fn labelled(labels: Option<Place<'_>>, stack: &str) -> Result<Labels, ComposeErr
 fn checked_labels(
     labels: Option<Place<'_>>,
     stack: &str,
-) -> Result<vault_core::labels::Labels, ComposeError> {
+) -> Result<coffer_core::labels::Labels, ComposeError> {
     let place = labels.clone();
-    vault_core::labels::Labels::parse(labelled(labels, stack)?).map_err(|error| match place {
+    coffer_core::labels::Labels::parse(labelled(labels, stack)?).map_err(|error| match place {
         Some(place) => place.refused(error),
         None => ComposeError::Refused { path: stack.to_owned(), reason: error.to_string() },
     })

@@ -1,19 +1,15 @@
 //! Clusters that are reached over the network, as the user's configuration keeps them. No secret is in it: a login's key is
 //! kept by `session`.
 
-use std::fs;
-use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use pki::login::is_addr;
-use serde_json::Value;
-use serde_json::json;
-use vault_core::name::SecretName;
+use coffer_core::name::SecretName;
+use coffer_pki::login::is_addr;
+use serde_json::{Value, json};
 
 use crate::human::os_error;
-use crate::private_file;
-use crate::private_file::WriteError;
+use crate::private_file::{self, WriteError};
 
 /// The context that is always there: the daemon of this machine.
 pub(crate) const LOCAL: &str = "local";

@@ -1,8 +1,7 @@
 //! The environment of a task: variables as typed, and files with one in each line.
 
 use std::fs::File;
-use std::io;
-use std::io::Read as _;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use crate::human::os_error;

@@ -9,9 +9,8 @@ use std::process::ExitCode;
 use clap::Command;
 use clap::error::ErrorKind;
 
-use crate::args;
-use crate::out;
 use crate::session::LoginEnded;
+use crate::{args, out};
 
 const CODE_FAILURE: u8 = 1;
 /// The user has to log in again. 2 is taken by `status`.

@@ -2,17 +2,14 @@
 //!
 //! Links, folders and everything else in it are passed over. Names are the server's to judge.
 
-use std::fs;
-use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use coffer_core::versioned::Class;
 
 use crate::human::os_error;
-use crate::limits::BATCH_MAX;
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::plaintext::Plaintext;
-use crate::plaintext::ReadError;
-use vault_core::versioned::Class;
+use crate::limits::{BATCH_MAX, REQUEST_BYTES_MAX};
+use crate::plaintext::{Plaintext, ReadError};
 
 /// Why a directory gives no values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

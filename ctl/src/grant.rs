@@ -6,12 +6,9 @@
 use std::collections::BTreeSet;
 use std::num::IntErrorKind;
 
-use vault_core::name::VariableName;
-use vault_core::name::VariableNameError;
-use vault_core::service;
-use vault_core::service::GivenFile;
-use vault_core::service::Grant;
-use vault_core::versioned::Class;
+use coffer_core::name::{VariableName, VariableNameError};
+use coffer_core::service::{self, GivenFile, Grant};
+use coffer_core::versioned::Class;
 
 /// What one `--secret` asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,11 @@
 mod choice;
 
 use std::fmt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::context::Context;
-pub(crate) use choice::Choice;
-pub(crate) use choice::Said;
+pub(crate) use choice::{Choice, Said};
 
 /// The socket of the context `local`.
 pub(crate) const DEFAULT: &str = "unix:///run/coffer/coffer.sock";

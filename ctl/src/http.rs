@@ -8,14 +8,11 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use hyper::Request;
-use hyper::StatusCode;
-use hyper::body::Body;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncRead;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
@@ -130,9 +127,7 @@ mod tests {
     use std::fmt::Debug;
 
     use static_assertions::assert_not_impl_any;
-    use tokio::io::AsyncReadExt;
-    use tokio::io::AsyncWriteExt;
-    use tokio::io::duplex;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
 

@@ -2,8 +2,7 @@
 
 use std::io;
 
-use vault_core::time::Civil;
-use vault_core::time::Timestamp;
+use coffer_core::time::{Civil, Timestamp};
 
 pub(crate) const NS_PER_SEC: i64 = 1_000_000_000;
 const DAYS_PER_WEEK: u64 = 7;

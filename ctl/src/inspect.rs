@@ -2,9 +2,7 @@
 
 use serde_json::Value;
 
-use crate::template::Facts;
-use crate::template::Template;
-use crate::template::TemplateError;
+use crate::template::{Facts, Template, TemplateError};
 
 const INDENT: &str = "    ";
 

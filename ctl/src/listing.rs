@@ -1,13 +1,10 @@
 //! A list as `ls` and `ps` show it: a table, bare IDs, JSON lines, or a template for each row.
 
-use serde_json::Map;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::objects::Labels;
 use crate::table;
-use crate::template::Facts;
-use crate::template::Template;
-use crate::template::TemplateError;
+use crate::template::{Facts, Template, TemplateError};
 
 /// One column of a list.
 pub(crate) struct Column {

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::iter::once;
 
-use clap::Arg;
-use clap::Command;
 use clap::builder::StyledStr;
+use clap::{Arg, Command};
 
 /// `make uninstall` knows our pages by this line.
 const MARK: &str = r#".\" Written by coffer man."#;

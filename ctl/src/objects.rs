@@ -5,16 +5,14 @@
 mod task;
 
 use std::collections::BTreeMap;
+use std::num::{NonZeroU32, NonZeroU64};
 
-use std::num::NonZeroU32;
-use std::num::NonZeroU64;
 use zeroize::Zeroizing;
 
 use crate::plaintext::Plaintext;
-pub(crate) use proto::v1::{Canary, Holder, LaggingHolder};
-pub(crate) use task::LogLine;
-pub(crate) use task::Task;
-pub(crate) use vault_core::task::TaskState;
+pub(crate) use coffer_core::task::TaskState;
+pub(crate) use coffer_proto::v1::{Canary, Holder, LaggingHolder};
+pub(crate) use task::{LogLine, Task};
 
 pub(crate) type Labels = BTreeMap<String, String>;
 

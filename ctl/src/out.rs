@@ -1,18 +1,14 @@
 //! Standard output and standard error are written here, so that a closed pipe is met in one place, and no text that somebody
 //! else wrote drives the terminal. Files and pipes get every byte as it is.
 
-use std::fmt;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::fs::File;
-use std::io;
-use std::io::IsTerminal;
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd as _;
 use std::thread;
 
-use pki::client::is_shown;
-use rustix::event::PollFd;
-use rustix::event::PollFlags;
+use coffer_pki::client::is_shown;
+use rustix::event::{PollFd, PollFlags};
 use tokio::sync::oneshot;
 
 /// Writes one line to standard output.

@@ -4,22 +4,17 @@
 //! It is never taken from the command line. A config's value is no secret, but goes the same way.
 
 use std::fs::File;
-use std::io;
-use std::io::IsTerminal;
-use std::io::Read;
+use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use coffer_core::versioned::Class;
 use zeroize::Zeroizing;
 
 use crate::human::os_error;
-use crate::limits::ECHOED_BYTES_MAX;
-use crate::limits::READ_LIMITS;
-use crate::limits::value_bytes_max;
+use crate::limits::{ECHOED_BYTES_MAX, READ_LIMITS, value_bytes_max};
 use crate::password;
-use crate::prompt;
-use crate::prompt::PromptError;
-use vault_core::versioned::Class;
+use crate::prompt::{self, PromptError};
 
 /// The bytes of a value. Has no Debug, Clone or PartialEq, on purpose.
 pub(crate) struct Plaintext(Zeroizing<Vec<u8>>);
@@ -202,8 +197,7 @@ pub(crate) fn fill(source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usiz
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Debug;
-    use std::fmt::Display;
+    use std::fmt::{Debug, Display};
 
     use static_assertions::assert_not_impl_any;
 

@@ -1,16 +1,9 @@
 //! Files and directories for their owner alone. Nothing is written through a link, or into a file that somebody else has open.
 
-use std::fs;
-use std::fs::DirBuilder;
-use std::fs::File;
-use std::fs::Permissions;
-use std::io;
-use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 
 use crate::human::os_error;
 

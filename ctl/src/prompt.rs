@@ -1,16 +1,9 @@
 //! Asks for a secret on the terminal without showing it, and puts the terminal back as it was.
 
-use std::io;
-use std::io::Read;
-use std::io::Stdin;
+use std::io::{self, Read, Stdin};
 
-use rustix::termios::LocalModes;
-use rustix::termios::OptionalActions;
-use rustix::termios::Termios;
-use rustix::termios::tcgetattr;
-use rustix::termios::tcsetattr;
-use zeroize::Zeroize;
-use zeroize::Zeroizing;
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use zeroize::{Zeroize, Zeroizing};
 
 use crate::limits::PROMPT_BYTES_MAX;
 use crate::out;

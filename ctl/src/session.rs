@@ -1,27 +1,18 @@
 //! The key of a login, and its files. They are named as Docker's client wants them, so that their directory is its
 //! `DOCKER_CERT_PATH`.
 
-use std::fs;
-use std::io;
 use std::path::PathBuf;
+use std::{fs, io};
 
-use pki::key::KeyDocument;
-use pki::key::SigningKey;
-use pki::login::Issuing;
-use pki::pem::pem_to_der;
-use pki::public::KeyDigest;
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::login::Issuing;
+use coffer_pki::pem::pem_to_der;
+use coffer_pki::public::KeyDigest;
 
-use crate::chance;
-use crate::clock;
-use crate::context;
-use crate::context::Context;
-use crate::context::ContextError;
-use crate::context::ContextName;
-use crate::human;
+use crate::context::{self, Context, ContextError, ContextName};
 use crate::limits::SESSION_FILE_BYTES_MAX;
-use crate::plaintext;
-use crate::private_file;
-use crate::private_file::WriteError;
+use crate::private_file::{self, WriteError};
+use crate::{chance, clock, human, plaintext};
 
 const CA: &str = "ca.pem";
 const CERTIFICATE: &str = "cert.pem";
@@ -82,7 +73,7 @@ impl Session {
     /// Writes its files, in the place of those of the login before.
     pub(crate) fn store(&self, name: &ContextName, docker_ca: &str) -> Result<(), ContextError> {
         let folder = create_folder(name)?;
-        let certificate = pki::login::certificate_pem(&self.certificate);
+        let certificate = coffer_pki::login::certificate_pem(&self.certificate);
         private_file::replace(&folder.join(CA), docker_ca.as_bytes())?;
         private_file::replace(&folder.join(CERTIFICATE), certificate.as_bytes())?;
         Ok(private_file::replace(&folder.join(KEY), self.key.expose_pem().as_bytes())?)

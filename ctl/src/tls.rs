@@ -1,19 +1,15 @@
 //! TLS to a server that is no part of the cluster: version 1.3, known by the system's certificates, or by those of a file.
 
-use std::env;
-use std::fs;
-use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{env, fs, io};
 
-use pki::pem::SYSTEM_BUNDLES;
-use rustls::ClientConfig;
-use rustls::RootCertStore;
+use coffer_pki::pem::SYSTEM_BUNDLES;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
 use crate::human::os_error;

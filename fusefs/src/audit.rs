@@ -2,8 +2,7 @@
 //!
 //! Where records go, and how many may wait, is decided by whoever implements [`Opens`].
 
-use std::panic::AssertUnwindSafe;
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::name::SubtreeId;
 

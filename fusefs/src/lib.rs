@@ -20,8 +20,7 @@ mod tree;
 
 pub use audit::{OpenOutcome, OpenRecord, Opens, Recorded};
 pub use name::{FileName, FileNameError, SubtreeId};
-pub use namespace::Inside;
-pub use namespace::PidNamespace;
+pub use namespace::{Inside, PidNamespace};
 pub use probe::{NoFuse, probe};
 pub use system::{Alone, FileSystem, Options, Published, SavedFileSystem, StartError, StopError};
 pub use tree::{File, NoSuchSubtree, PublishError, SUBTREE_FILES_MAX};

@@ -4,34 +4,19 @@
 //! mounts are attached in private namespaces here, and never where a path on the host leads.
 
 use std::fs::File;
-use std::io;
-use std::os::fd::AsFd;
-use std::os::fd::AsRawFd as _;
-use std::os::fd::BorrowedFd;
-use std::os::fd::OwnedFd;
-use std::thread;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::{io, thread};
 
-use rustix::fs::AtFlags;
-use rustix::fs::CWD;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::StatxFlags;
+use coffer_memory::sys;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags};
 use rustix::io::Errno;
-use rustix::mount::FsMountFlags;
-use rustix::mount::FsOpenFlags;
-use rustix::mount::MountAttrFlags;
-use rustix::mount::MountFlags;
-use rustix::mount::MountPropagationFlags;
-use rustix::mount::MoveMountFlags;
-use rustix::mount::OpenTreeFlags;
-use rustix::mount::UnmountFlags;
-use rustix::net::AddressFamily;
-use rustix::net::SocketFlags;
-use rustix::net::SocketType;
-use rustix::net::socketpair;
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, MoveMountFlags,
+    OpenTreeFlags, UnmountFlags,
+};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use rustix::path::Arg;
 use rustix::thread::LinkNameSpaceType;
-use vault_memory::sys;
 
 /// The device that a FUSE server speaks through.
 pub(crate) const DEVICE: &str = "/dev/fuse";

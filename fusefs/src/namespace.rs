@@ -2,11 +2,9 @@
 //!
 //! It reads `/proc` and nothing else. What it cannot read counts as a stranger.
 
-use std::fs;
-use std::io;
-use std::os::fd::AsFd;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::{fs, io};
 
 use rustix::fs::Stat;
 

@@ -7,15 +7,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 
-use fuser::INodeNo;
-use fuser::Notifier;
-use fuser::PollHandle;
-use parking_lot::Condvar;
-use parking_lot::Mutex;
+use coffer_memory::sys::start_apart;
+use fuser::{INodeNo, Notifier, PollHandle};
+use parking_lot::{Condvar, Mutex};
 use rustix::io::retry_on_intr;
-use rustix::net::RecvFlags;
-use rustix::net::SendFlags;
-use vault_memory::sys::start_apart;
+use rustix::net::{RecvFlags, SendFlags};
 
 use crate::mount;
 use crate::nodeid::Ino;

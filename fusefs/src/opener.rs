@@ -3,23 +3,17 @@
 //! it has open. So a thread asks that has nothing open but what it needs for it. The rest is closed when the process dies, and that
 //! frees the thread: the connection ends with its device, or whoever kept the device has another daemon answer.
 
-use std::io;
-use std::io::IoSlice;
-use std::io::IoSliceMut;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::AsFd as _;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 
+use coffer_memory::sys::start_apart;
 use parking_lot::Mutex;
-use rustix::io::Errno;
-use rustix::io::retry_on_intr;
-use rustix::net::RecvAncillaryBuffer;
-use rustix::net::RecvAncillaryMessage;
-use rustix::net::RecvFlags;
-use rustix::net::SendAncillaryBuffer;
-use rustix::net::SendAncillaryMessage;
-use rustix::net::SendFlags;
-use vault_memory::sys::start_apart;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags,
+};
 
 use crate::mount;
 

@@ -3,37 +3,19 @@
 //! `token` leads to `..data/token`, as a directory `tls` does to `..data/tls`, and `..data` to the directory of one revision. To change all files is one rename, which
 //! those who watch the directory by inotify see. Nothing here is told of who opens, and what is open cannot be taken away.
 
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::os::fd::AsFd as _;
-use std::os::fd::AsRawFd as _;
-use std::os::fd::BorrowedFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::fs::AtFlags;
-use rustix::fs::Dir;
-use rustix::fs::FileType;
-use rustix::fs::Gid;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::Timespec;
-use rustix::fs::Timestamps;
-use rustix::fs::Uid;
-use rustix::fs::inotify;
+use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, inotify};
 use rustix::io::Errno;
-use rustix::mount::FsMountFlags;
-use rustix::mount::FsOpenFlags;
+use rustix::mount::{FsMountFlags, FsOpenFlags};
 
-use crate::mount;
-use crate::mount::HARMLESS;
-use crate::tree::File;
-use crate::tree::SET_DIRECTORY;
-use crate::tree::in_pages;
+use crate::mount::{self, HARMLESS};
+use crate::tree::{File, SET_DIRECTORY, in_pages};
 
 /// The link that takes the place of [`SET_DIRECTORY`].
 const NEXT_SET: &str = "..next";
@@ -366,7 +348,7 @@ mod tests {
         if is_skipped() {
             return;
         }
-        let content = vault_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
+        let content = coffer_memory::Guarded::filled(FORMER_BYTES_MAX / 8, |room| room.fill(1));
         let content = std::sync::Arc::new(content.unwrap());
         let file = |number: u8| File {
             name: crate::FileName::parse(&number.to_string()).unwrap(),

@@ -14,62 +14,27 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use std::time::SystemTime;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
 
-use fuser::BsdFileFlags;
-use fuser::CopyFileRangeFlags;
-use fuser::FileHandle;
-use fuser::FileType;
-use fuser::Filesystem;
-use fuser::FopenFlags;
-use fuser::Generation;
-use fuser::INodeNo;
-use fuser::InitFlags;
-use fuser::IoctlFlags;
-use fuser::KernelConfig;
-use fuser::LockOwner;
-use fuser::OpenAccMode;
-use fuser::OpenFlags;
-use fuser::PollEvents;
-use fuser::PollFlags;
-use fuser::PollNotifier;
-use fuser::RenameFlags;
-use fuser::ReplyAttr;
-use fuser::ReplyCreate;
-use fuser::ReplyData;
-use fuser::ReplyDirectory;
-use fuser::ReplyEmpty;
-use fuser::ReplyEntry;
-use fuser::ReplyIoctl;
-use fuser::ReplyLseek;
-use fuser::ReplyOpen;
-use fuser::ReplyPoll;
-use fuser::ReplyStatfs;
-use fuser::ReplyWrite;
-use fuser::ReplyXattr;
-use fuser::Request;
-use fuser::TimeOrNow;
-use fuser::WriteFlags;
+use fuser::{
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, PollEvents,
+    PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite,
+    ReplyXattr, Request, TimeOrNow, WriteFlags,
+};
 use parking_lot::Mutex;
 
 pub(crate) use gate::Gate;
 pub(crate) use watches::Watches;
 
 use crate::errno::errno;
-use crate::name::NAME_BYTES_MAX;
-use crate::name::SubtreeId;
+use crate::name::{NAME_BYTES_MAX, SubtreeId};
 use crate::namespace::is_own_thread;
-use crate::nodeid::Ino;
-use crate::nodeid::ROOT;
-use crate::tree::Found;
-use crate::tree::Listing;
-use crate::tree::Refusal;
-use answers::answer_attribute;
-use answers::attr;
+use crate::nodeid::{Ino, ROOT};
+use crate::tree::{Found, Listing, Refusal};
+use answers::{answer_attribute, attr};
 use gate::Caller;
 
 /// How long the kernel may remember attributes, and names where it can be told to forget them all.

@@ -2,42 +2,24 @@
 //!
 //! It attaches nothing; [`FileSystem::tree_of`] hands out detached mounts.
 
-use std::io;
 use std::num::NonZeroUsize;
-use std::os::fd::AsFd;
-use std::os::fd::BorrowedFd;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::thread;
+use std::{io, thread};
 
-use fuser::BackgroundSession;
-use fuser::Config;
-use fuser::InitFlags;
-use fuser::Session;
-use fuser::SessionACL;
-use vault_memory::sys::replace_file;
+use coffer_memory::sys::replace_file;
+use fuser::{BackgroundSession, Config, InitFlags, Session, SessionACL};
 
 use crate::audit::Opens;
-use crate::mount;
-use crate::mount::Valve;
+use crate::mount::{self, Valve};
 use crate::name::SubtreeId;
-use crate::namespace::Inside;
-use crate::namespace::PidNamespace;
-use crate::nodeid::NodeIds;
-use crate::nodeid::ROOT;
-use crate::notice::Kernel;
-use crate::notice::Pending;
+use crate::namespace::{Inside, PidNamespace};
+use crate::nodeid::{NodeIds, ROOT};
+use crate::notice::{Kernel, Pending};
 use crate::opener::Opener;
-use crate::server::Gate;
-use crate::server::Handshake;
-use crate::server::Server;
-use crate::server::Watches;
-use crate::tree::Change;
-use crate::tree::File;
-use crate::tree::NoSuchSubtree;
-use crate::tree::PublishError;
-use crate::tree::Tree;
+use crate::server::{Gate, Handshake, Server, Watches};
+use crate::tree::{Change, File, NoSuchSubtree, PublishError, Tree};
 
 /// The most serving threads. Each has a request buffer of 16 MiB address space.
 const THREADS_MAX: usize = 16;
@@ -420,14 +402,12 @@ fn start_notifier(
 mod tests {
     use std::fs;
     use std::process::Command;
-    use std::time::Duration;
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use rustix::process::Signal;
 
     use super::*;
-    use crate::audit::OpenRecord;
-    use crate::audit::Recorded;
+    use crate::audit::{OpenRecord, Recorded};
 
     const HANGS: &str = "FUSEFS_TEST_HANGS";
 

@@ -11,24 +11,16 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use vault_memory::Guarded;
+use coffer_memory::Guarded;
 
-use crate::name::FileName;
-use crate::name::NAME_BYTES_MAX;
-use crate::name::SubtreeId;
+use crate::name::{FileName, NAME_BYTES_MAX, SubtreeId};
 use crate::namespace::Inside;
-use crate::nodeid::Ino;
-use crate::nodeid::NodeIds;
-use crate::nodeid::ROOT;
+use crate::nodeid::{Ino, NodeIds, ROOT};
 
 pub(crate) use change::Change;
 pub(crate) use listing::Listing;

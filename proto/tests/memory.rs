@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use coffer_proto::bound::{BoundError, Bounded, STORED_MEMORY_BYTES_MAX, bound};
+use coffer_proto::{stored, v1};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use proto::bound::{BoundError, Bounded, STORED_MEMORY_BYTES_MAX, bound};
-use proto::{stored, v1};
 
 const MESSAGE_BYTES: usize = 4 << 20;
 const TAKEN_MAX: usize = 64 << 20;

@@ -100,7 +100,15 @@ pub(crate) fn plain_cargo() -> Command {
 /// Runs cargo.
 fn build(folder: &Path) {
     let mut command = plain_cargo();
-    command.args(["build", "--locked", "--package", "vault", "--package", "ctl", "--bins"]);
+    command.args([
+        "build",
+        "--locked",
+        "--package",
+        "coffer-daemon",
+        "--package",
+        "coffer-ctl",
+        "--bins",
+    ]);
     match folder.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => {}
         Some(profile) => {

@@ -12,8 +12,8 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
+use coffer_daemon::storage::folder::{Folder, StoredFile};
 use rustix::io::Errno;
-use vault::storage::folder::{Folder, StoredFile};
 
 /// How long a test waits for another thread before it fails.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -7,6 +7,12 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use coffer_core::access::{Call, Who};
+use coffer_daemon::storage::diskkey::{self, DiskKey};
+use coffer_daemon::storage::identity;
+use coffer_daemon::storage::node::{self, Membership};
+use coffer_daemon::storage::peer::{self, PeerKey, PeerKeys};
+use coffer_daemon::tls::{Credentials, PEER_LINK, Tls, dial_lazily, dial_once};
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -20,12 +26,6 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue};
 use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use vault::storage::diskkey::{self, DiskKey};
-use vault::storage::identity;
-use vault::storage::node::{self, Membership};
-use vault::storage::peer::{self, PeerKey, PeerKeys};
-use vault::tls::{Credentials, PEER_LINK, Tls, dial_lazily, dial_once};
-use vault_core::access::{Call, Who};
 
 use crate::node::Node;
 use crate::wire::Bytes;

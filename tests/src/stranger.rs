@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use coffer_daemon::tls::{dial_once, first_contact};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -15,7 +16,6 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request};
-use vault::tls::{dial_once, first_contact};
 
 use crate::http2::{PREFACE, floods, frame, pour};
 use crate::node::Node;

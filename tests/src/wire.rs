@@ -74,7 +74,7 @@ impl Wire {
             async move {
                 let stream = TcpStream::connect(addr).await?;
                 stream.set_nodelay(true)?;
-                tls.connect(pki::login::SERVER_NAME.try_into().unwrap(), stream)
+                tls.connect(coffer_pki::login::SERVER_NAME.try_into().unwrap(), stream)
                     .await
                     .map(TokioIo::new)
             }

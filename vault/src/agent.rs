@@ -33,12 +33,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use coffer_core::assignment::{Assignment, Facts};
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::service::TaskSpec;
+use coffer_core::task::TaskState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use vault_core::assignment::{Assignment, Facts};
-use vault_core::id::{NodeId, TaskId};
-use vault_core::service::TaskSpec;
-use vault_core::task::TaskState;
 
 use crate::runner::{Confiner, Engine, NetworkPool};
 use crate::supervisor::client::SupervisorClient;

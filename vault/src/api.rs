@@ -27,7 +27,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use docker_api::{Backend, Calls, Engine, Protect};
+use coffer_docker::{Backend, Calls, Engine, Protect};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
 use tokio::net::UnixListener;
@@ -120,7 +120,7 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let backend = Backend { calls, engine, chance: entropy::random, quota, lists, protect };
         let serving = async move {
             tokio::select! {
-                () = docker_api::serve(connection, backend) => {}
+                () = coffer_docker::serve(connection, backend) => {}
                 () = other_end.gone() => {}
             }
         };

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
+use coffer_core::audit::DAY_SECS;
+use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
 use rustls::pki_types::ServerName;
-use vault_core::audit::DAY_SECS;
-use vault_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
 
 use crate::api::remote::TlsFiles;
 use crate::audit::{self, Sink};

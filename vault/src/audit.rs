@@ -25,14 +25,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 
+use coffer_core::access::Caller;
+use coffer_core::attribution::Note;
+use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
+use coffer_core::command::Outcome;
+use coffer_core::id::ObjectId;
+use coffer_core::places::LimitKey;
+use coffer_pki::issued::Record as Issued;
 use parking_lot::Mutex;
-use pki::issued::Record as Issued;
-use vault_core::access::Caller;
-use vault_core::attribution::Note;
-use vault_core::audit::{DAY_SECS, Log, SinkFacts};
-use vault_core::command::Outcome;
-use vault_core::id::ObjectId;
-use vault_core::places::LimitKey;
 
 use crate::os::{counted_as, fail_stop, simulation};
 use crate::storage::log::{self, Fault, LogError, LogKey};

@@ -21,9 +21,9 @@ pub(crate) mod stored_certificates;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::state::State;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use vault_core::state::State;
 
 use crate::manager::Manager;
 use crate::os::error_chain::chain;

@@ -26,7 +26,8 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
     let targets = Targets::new()
         .with_default(below)
         .with_target(raft::LOG_TARGET, below_raft)
-        .with_targets([("vault", level), ("cofferd", level), ("fusefs", level)]);
+        // A prefix: it matches `cofferd` and all of our crates.
+        .with_target("coffer", level);
     let registry = tracing_subscriber::registry().with(targets);
     match format {
         LogFormat::Text => {

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use vault::recovery::backup::keygen;
-use vault::runner;
-use vault_memory::WipingAllocator;
+use coffer_daemon::recovery::backup::keygen;
+use coffer_daemon::runner;
+use coffer_memory::WipingAllocator;
 
 // The C library's allocator serves half as many calls (docs/notes/performance.md).
 #[cfg(not(any(feature = "jemalloc", debug_assertions)))]
@@ -24,9 +24,9 @@ fn main() -> ExitCode {
         return keygen::main();
     }
     // The process above a daemon.
-    if vault::supervisor::NAMES.iter().any(is) {
-        return vault::start::supervise();
+    if coffer_daemon::supervisor::NAMES.iter().any(is) {
+        return coffer_daemon::start::supervise();
     }
-    vault_memory::sys::keep_little_memory();
-    vault::start::main()
+    coffer_memory::sys::keep_little_memory();
+    coffer_daemon::start::main()
 }

@@ -9,11 +9,11 @@ mod text;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
+use coffer_core::probe::{self, Serving as ServingFacts, Standing};
 use hyper::StatusCode;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
-use vault_core::probe::{self, Serving as ServingFacts, Standing};
 
 use crate::manager::Manager;
 use crate::node::{CallError, Daemon};

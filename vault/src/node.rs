@@ -17,17 +17,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_core::cluster::Cluster;
+use coffer_core::id::NodeId;
+use coffer_core::node::{Availability, Role};
+use coffer_core::seal::Kind;
+use coffer_core::settings::SettingsChange;
+use coffer_core::time::Timestamp;
+use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use parking_lot::RwLock;
-use pki::token::{JoinToken, RootDigest, TokenSecret};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use vault_core::cluster::Cluster;
-use vault_core::id::NodeId;
-use vault_core::node::{Availability, Role};
-use vault_core::seal::Kind;
-use vault_core::settings::SettingsChange;
-use vault_core::time::Timestamp;
 use zeroize::Zeroizing;
 
 use crate::agent::log_broker::Broker;
@@ -40,7 +40,7 @@ use crate::controllers::audit_heads::AuditHeads;
 use crate::controllers::backup_schedule::BackupSchedule;
 use crate::controllers::certificate_renewal::CertificateRenewal;
 use crate::controllers::clock_skew::ClockSkew;
-use crate::controllers::feature_level::FeatureLevel;
+use crate::controllers::feature_level::{self, FeatureLevel};
 use crate::controllers::join_token_rotation::JoinTokenRotation;
 use crate::controllers::peer_key_rotation::PeerKeyRotation;
 use crate::controllers::raft_membership::RaftMembership;
@@ -49,12 +49,12 @@ use crate::controllers::scheduler::Scheduler;
 use crate::controllers::secret_drivers::SecretDrivers;
 use crate::controllers::secret_rollout::SecretRollout;
 use crate::controllers::stored_certificates::StoredCertificates;
-use crate::controllers::{self, data_key_rotation, feature_level, manager_address};
+use crate::controllers::{self, data_key_rotation, manager_address};
 use crate::manager::meters::Meters;
 use crate::manager::{
-    self, FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError,
+    self, FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError, disk_lock,
+    node_sessions,
 };
-use crate::manager::{disk_lock, node_sessions};
 use crate::os::address::AddressError;
 use crate::os::completion::Completions;
 use crate::os::pace::Paces;
@@ -498,7 +498,7 @@ impl Daemon {
         let (cluster, own) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
             let secret = manager.open_own(&cluster, kind)?;
-            let secret = secret.expose().try_into().map_err(|_| vault_core::seal::OpenError);
+            let secret = secret.expose().try_into().map_err(|_| coffer_core::seal::OpenError);
             let secret = TokenSecret::new(secret.map_err(ValueError::from)?);
             let root = RootDigest::of(&cluster.root_certificate);
             Ok(JoinToken { root, secret }.to_text())

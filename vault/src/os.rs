@@ -22,8 +22,8 @@ pub mod systemd;
 pub(crate) mod throttle;
 pub(crate) mod unix_http;
 
-use vault_core::limits::HOST_BYTES_MAX;
-use vault_core::places;
+use coffer_core::limits::HOST_BYTES_MAX;
+use coffer_core::places;
 
 /// The user whom another one is counted as, by this host's ranges of user IDs.
 pub(crate) fn counted_as(uid: u32) -> u32 {

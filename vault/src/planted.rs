@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use vault_core::planted::{Bug, know, plant};
+use coffer_core::planted::{Bug, know, plant};
 
 /// A field that no version knows yet. With `COFFER_PLANTED_FIELD` it is behind each message to other processes of this
 /// node.

@@ -15,18 +15,14 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::agent::pulse;
 use crate::agent::volumes::{Directories, Volumes, credentials};
-use crate::agent::{self, Delivery, HeldError, Inherited, Means};
+use crate::agent::{self, Delivery, HeldError, Inherited, Means, pulse};
 use crate::api;
 use crate::api::remote::{Remote, RemoteError};
 pub use crate::api::serve_nodes;
 use crate::args::{Args, DOCKER_SOCKET, DeliveryWay, Runner};
-use crate::audit::secret_access;
-use crate::audit::secret_access::OpenLog;
-use crate::logging;
+use crate::audit::secret_access::{self, OpenLog};
 use crate::manager::{self, Limits, ManagerError};
-use crate::metrics;
 use crate::node::{Config, Daemon, Inheritance};
 use crate::os::disk_space::Space;
 use crate::os::error_chain::chain;
@@ -36,8 +32,8 @@ use crate::os::state_dir::{HomeError, RunDir, StateDir};
 use crate::os::systemd::{self, READY, STOPPING};
 use crate::runner::{Confiner, Engine};
 use crate::storage::log;
-use crate::supervisor;
 use crate::supervisor::client::SupervisorClient;
+use crate::{logging, metrics, supervisor};
 
 /// A command line that does not parse. Docker's code.
 const EXIT_USAGE: u8 = 125;
@@ -58,7 +54,7 @@ enum StartError {
     #[error(transparent)]
     Home(#[from] HomeError),
     #[error("--delivery fuse is not available")]
-    NoFuse(#[source] fusefs::NoFuse),
+    NoFuse(#[source] coffer_fusefs::NoFuse),
     #[error("the current directory is not known")]
     Path(#[source] io::Error),
     #[error("cannot write down who opens secrets")]
@@ -74,7 +70,7 @@ enum StartError {
         source: io::Error,
     },
     #[error("cannot deliver secrets")]
-    Delivery(#[from] fusefs::StartError),
+    Delivery(#[from] coffer_fusefs::StartError),
     #[error(transparent)]
     Held(#[from] HeldError),
     #[error(transparent)]
@@ -137,7 +133,7 @@ fn run(args: Args) -> Result<(), StartError> {
     }
     // Whatever the umask of whoever started us: what we make is ours.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    for shortfall in vault_memory::harden().shortfalls {
+    for shortfall in coffer_memory::harden().shortfalls {
         tracing::warn!(cure = shortfall.cure, error = %shortfall.source, "{}", shortfall.what);
     }
     // Most of the work is one chain of steps, and whoever calls needs the other half. More threads hand
@@ -302,7 +298,7 @@ fn config(
 
 /// The best way to deliver that this kernel has, and a word on what is missing.
 fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery, StartError> {
-    let has_fuse = match (fusefs::probe(), wanted) {
+    let has_fuse = match (coffer_fusefs::probe(), wanted) {
         (Ok(()), _) => true,
         (Err(error), Some(DeliveryWay::Fuse)) => return Err(StartError::NoFuse(error)),
         (Err(_), Some(DeliveryWay::Tmpfs)) => false,
@@ -402,7 +398,7 @@ pub fn supervise() -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
-    vault_memory::harden();
+    coffer_memory::harden();
     raise_descriptors();
     supervisor::run(args).unwrap_or_else(|error| {
         tracing::error!(%error, "the supervisor ends");

@@ -57,14 +57,14 @@ fn hex_line(bytes: &[u8]) -> String {
 
 /// What a manager of a made-up cluster proves itself with.
 pub(crate) fn credentials(node: &str) -> crate::tls::Credentials {
-    credentials_as(node, pki::leaf::Role::Manager)
+    credentials_as(node, coffer_pki::leaf::Role::Manager)
 }
 
 /// The same for any role.
-pub(crate) fn credentials_as(node: &str, role: pki::leaf::Role) -> crate::tls::Credentials {
-    use pki::key::{KeyDocument, SigningKey};
-    use pki::leaf::{LeafPlan, issue_leaf};
-    use pki::root::{RootPlan, issue_root};
+pub(crate) fn credentials_as(node: &str, role: coffer_pki::leaf::Role) -> crate::tls::Credentials {
+    use coffer_pki::key::{KeyDocument, SigningKey};
+    use coffer_pki::leaf::{LeafPlan, issue_leaf};
+    use coffer_pki::root::{RootPlan, issue_root};
     let random = crate::os::entropy::source();
     let now_secs = crate::os::clock::now().secs();
     let (root, own) =

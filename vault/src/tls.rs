@@ -12,8 +12,8 @@ mod verifier;
 
 use std::sync::Arc;
 
+use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
-use pki::public::KeyDigest;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -258,7 +258,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 
 #[cfg(test)]
 mod tests {
-    use pki::identity::Role;
+    use coffer_pki::identity::Role;
     use rustls::pki_types::ServerName;
     use tokio::net::{TcpListener, TcpStream};
     use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -6,7 +6,7 @@ fn bugs() -> impl Iterator<Item = &'static str> {
     lines.filter_map(|line| line.trim().strip_prefix("(Self::")?.split('"').nth(1))
 }
 
-/// A program with debug assertions has them, and no other: `cargo test --release -p vault --test program` looks at the one
+/// A program with debug assertions has them, and no other: `cargo test --release -p coffer-daemon --test program` looks at the one
 /// that is given away.
 #[test]
 fn the_program_that_is_given_away_has_no_bug_built_in() {

@@ -2,21 +2,11 @@
 
 pub(crate) mod trust;
 
-use clap::Args;
-use clap::Subcommand;
-use vault_core::access::Kind;
-use vault_core::access::Names;
-use vault_core::access::Role;
-use vault_core::access::SubjectName;
-use vault_core::access::Verb;
-use vault_core::access::WordError;
+use clap::{Args, Subcommand};
+use coffer_core::access::{Kind, Names, Role, SubjectName, Verb, WordError};
 
-use super::ListArgs;
-use super::PolicyCommand;
-use super::RequestCommand;
-use super::duration;
-use super::moment;
-use super::moment::Moment;
+use super::moment::{self, Moment};
+use super::{ListArgs, PolicyCommand, RequestCommand, duration};
 use trust::TrustCommand;
 
 /// Below the list of commands: the whole way for a newcomer.

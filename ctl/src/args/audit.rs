@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::moment;
-use super::moment::Moment;
+use super::moment::{self, Moment};
 
 #[derive(Debug, Args)]
 #[command(

@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::external::ExternalCa;
-use super::external::parse_external;
+use super::external::{ExternalCa, parse_external};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {

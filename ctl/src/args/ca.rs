@@ -1,10 +1,8 @@
 //! What can be typed about the root, and about what it signed.
 
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
-use super::ListArgs;
-use super::RootArgs;
+use super::{ListArgs, RootArgs};
 
 /// The root's certificate is shown, or more is asked for.
 #[derive(Debug, Args)]

@@ -1,31 +1,19 @@
 //! What can be typed of the containers of a service: what their node's engine does beside starting them.
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser;
-use clap::builder::TypedValueParser;
-use vault_core::labels::Labels;
-use vault_core::labels::LabelsError;
-use vault_core::service::ContainerOptions;
-use vault_core::service::DnsConfig;
-use vault_core::service::LogDriver;
-use vault_core::service::Mount;
-use vault_core::service::Network;
-use vault_core::service::Port;
-use vault_core::service::Privileges;
-use vault_core::service::Ulimit;
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
+use coffer_core::labels::{Labels, LabelsError};
+use coffer_core::service::{
+    ContainerOptions, DnsConfig, LogDriver, Mount, Network, Port, Privileges, Ulimit,
+};
 
-use super::amount::parse_bytes;
-use super::amount::parse_cpus;
-use super::container_values::TypedNetwork;
-use super::container_values::capability;
-use super::container_values::parse_mount;
-use super::container_values::parse_network;
-use super::container_values::parse_port;
-use super::container_values::parse_ulimit;
+use super::amount::{parse_bytes, parse_cpus};
+use super::container_values::{
+    TypedNetwork, capability, parse_mount, parse_network, parse_port, parse_ulimit,
+};
 use super::parse_label;
 use super::settings::put;
-use crate::grant;
-use crate::grant::GrantRequest;
+use crate::grant::{self, GrantRequest};
 
 /// The heading of those options that commands have, too.
 const LIMITS: &str = "Limits";
@@ -333,8 +321,7 @@ impl ChangeContainerArgs {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::service::Source;
-    use vault_core::service::Volume;
+    use coffer_core::service::{Source, Volume};
 
     use super::*;
 

@@ -2,18 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use vault_core::labels::Labels;
-use vault_core::labels::LabelsError;
-use vault_core::service::Attachment;
-use vault_core::service::Mount;
-use vault_core::service::Network;
-use vault_core::service::NetworkError;
-use vault_core::service::Port;
-use vault_core::service::Protocol;
-use vault_core::service::Source;
-use vault_core::service::Ulimit;
-use vault_core::service::Volume;
-use vault_core::service::Word;
+use coffer_core::labels::{Labels, LabelsError};
+use coffer_core::service::{
+    Attachment, Mount, Network, NetworkError, Port, Protocol, Source, Ulimit, Volume, Word,
+};
 
 use super::amount::parse_bytes;
 use super::parse_label;

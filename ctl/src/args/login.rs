@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
-use vault_core::access::SubjectName;
+use clap::{Args, Subcommand};
+use coffer_core::access::SubjectName;
 
 use super::ListArgs;
 use super::access::RightArgs;

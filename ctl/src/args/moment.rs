@@ -1,9 +1,8 @@
 //! A moment as `--since` takes it: a time of day in UTC, or how long ago it was.
 
-use vault_core::time::Timestamp;
+use coffer_core::time::Timestamp;
 
-use super::FormError;
-use super::duration;
+use super::{FormError, duration};
 
 /// When.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

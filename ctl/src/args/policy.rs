@@ -2,14 +2,11 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
-use vault_core::access::Names;
-use vault_core::access::Role;
-use vault_core::id::ObjectId;
+use clap::{Args, Subcommand};
+use coffer_core::access::{Names, Role};
+use coffer_core::id::ObjectId;
 
-use super::ListArgs;
-use super::duration;
+use super::{ListArgs, duration};
 
 const PLAN_HELP: &str = "\
 A policy file has one fact a line. What it does not say is removed:

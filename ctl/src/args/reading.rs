@@ -3,12 +3,10 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
-use vault_core::name::VariableName;
+use clap::{Args, Subcommand};
+use coffer_core::name::VariableName;
 
-use super::ValueCommand;
-use super::parse_filter;
+use super::{ValueCommand, parse_filter};
 
 /// The verbs that configs have, too, and the one that they need not.
 #[derive(Debug, Subcommand)]

@@ -3,11 +3,9 @@
 
 use std::ffi::OsStr;
 
-use clap::Arg;
-use clap::ArgAction;
-use clap::Command;
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Command};
 
 const ENDPOINT: &str = "there are no virtual addresses: in a network, the name of a service gives the addresses of its tasks on the same node";
 const AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it with --registry-secret";

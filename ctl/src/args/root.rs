@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::backup::parse_time;
-use super::external::ExternalCa;
-use super::external::parse_external;
+use super::external::{ExternalCa, parse_external};
 
 /// Whether the root is shown, changed, or not changed after all.
 #[derive(Debug, Args)]

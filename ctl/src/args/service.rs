@@ -3,29 +3,17 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
-use vault_core::service::Mode;
+use clap::{Args, Subcommand};
+use coffer_core::service::Mode;
 
-use super::FilterArgs;
-use super::FormError;
-use super::ListArgs;
-use super::ReadArgs;
-use super::TaskListArgs;
-use super::container::ChangeContainerArgs;
-use super::container::ContainerArgs;
-use super::duration;
-use super::moment;
-use super::moment::Moment;
-use super::parse_label;
+use super::container::{ChangeContainerArgs, ContainerArgs};
+use super::moment::{self, Moment};
 use super::settings::SettingArgs;
 use super::word::explained;
-use super::words;
-use super::words::Words;
-use crate::environment;
-use crate::environment::EnvFileError;
-use crate::grant;
-use crate::grant::GrantRequest;
+use super::words::{self, Words};
+use super::{FilterArgs, FormError, ListArgs, ReadArgs, TaskListArgs, duration, parse_label};
+use crate::environment::{self, EnvFileError};
+use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {

@@ -3,25 +3,14 @@
 use std::sync::Arc;
 
 use clap::Args;
-use vault_core::service::Delivery;
-use vault_core::service::FailureAction;
-use vault_core::service::Follow;
-use vault_core::service::Health;
-use vault_core::service::Hostname;
-use vault_core::service::Order;
-use vault_core::service::RestartCondition;
-use vault_core::service::SecretUpdate;
-use vault_core::service::ServiceSpec;
-use vault_core::service::Signal;
-use vault_core::service::SpecError;
-use vault_core::service::Start;
-use vault_core::service::TaskSpec;
-use vault_core::service::Workdir;
+use coffer_core::service::{
+    Delivery, FailureAction, Follow, Health, Hostname, Order, RestartCondition, SecretUpdate,
+    ServiceSpec, Signal, SpecError, Start, TaskSpec, Workdir,
+};
 
 use super::amount::parse_share;
 use super::duration;
-use super::word::explained;
-use super::word::word;
+use super::word::{explained, word};
 
 const UPDATES: &[&str] = &[
     "Its files change under it",
@@ -240,7 +229,7 @@ impl HealthArgs {
 #[cfg(test)]
 mod tests {
     use clap::FromArgMatches;
-    use vault_core::name::ServiceName;
+    use coffer_core::name::ServiceName;
 
     use super::*;
 

@@ -1,13 +1,8 @@
 //! What can be typed about stacks.
 
-use clap::ArgAction;
-use clap::Args;
-use clap::Subcommand;
-use clap::ValueEnum;
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
 
-use super::FilterArgs;
-use super::ListArgs;
-use super::TaskListArgs;
+use super::{FilterArgs, ListArgs, TaskListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StackCommand {

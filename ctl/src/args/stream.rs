@@ -2,10 +2,8 @@
 
 use clap::Args;
 
-use super::FormError;
-use super::moment;
-use super::moment::Moment;
-use super::parse_filter;
+use super::moment::{self, Moment};
+use super::{FormError, parse_filter};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  coffer events\n  \

@@ -2,8 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::ListArgs;
 use super::backup::parse_time;

@@ -1,22 +1,13 @@
 //! What can be typed about secrets, and in the same words about configs.
 
 use std::ffi::OsString;
-use std::num::NonZeroU8;
-use std::num::NonZeroU32;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU8, NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 
-use clap::ArgAction;
-use clap::ArgGroup;
-use clap::Args;
-use clap::Subcommand;
+use clap::{ArgAction, ArgGroup, Args, Subcommand};
 
-use super::FormError;
-use super::ListArgs;
-use super::ReadArgs;
 use super::backup::parse_time;
-use super::parse_filter;
-use super::parse_label;
+use super::{FormError, ListArgs, ReadArgs, parse_filter, parse_label};
 use crate::limits::PASSWORD_CHARACTERS;
 
 /// Characters of a password whose length is not named.

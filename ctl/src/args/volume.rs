@@ -1,11 +1,9 @@
 //! What can be typed about volumes.
 
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::WaitArgs;
-use crate::grant;
-use crate::grant::GrantRequest;
+use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {

@@ -1,9 +1,7 @@
 //! Flags that take one of a few words.
 
-use clap::builder::PossibleValue;
-use clap::builder::PossibleValuesParser;
-use clap::builder::TypedValueParser;
-use vault_core::service::Word;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use coffer_core::service::Word;
 
 /// One of the words of a specification.
 pub(super) fn word<T: Word + Send + Sync>() -> impl TypedValueParser<Value = T> {

@@ -1,26 +1,15 @@
 //! Who may do what. The answers are only shown, and so they are handed on as they come.
 
-use proto::v1;
-use proto::v1::access_client::AccessClient;
-use vault_core::access::Kind;
-use vault_core::access::Names;
-use vault_core::access::Role;
-use vault_core::access::SubjectName;
-use vault_core::access::Verb;
+use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
+use coffer_proto::v1;
+use coffer_proto::v1::access_client::AccessClient;
 
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::filled;
-use super::not_understood;
+use super::{CallError, Channel, Client, filled, not_understood};
 use crate::limits::PAGES_MAX;
-pub(crate) use proto::v1::Binding;
-pub(crate) use proto::v1::CanIResponse;
-pub(crate) use proto::v1::GrantResponse;
-pub(crate) use proto::v1::RightHolder;
-pub(crate) use proto::v1::Subject;
-pub(crate) use proto::v1::UpdateIdentityRequest as IdentityChange;
-pub(crate) use proto::v1::WhoAmIResponse;
+pub(crate) use coffer_proto::v1::{
+    Binding, CanIResponse, GrantResponse, RightHolder, Subject,
+    UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
+};
 
 /// A binding as it is sent. An end of 0 is none.
 pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i64) -> Binding {

@@ -1,12 +1,11 @@
 //! The calls of `Audit`. Its messages are shown as they are, so they are the commands' own types.
 
-use proto::v1;
-use proto::v1::audit_client::AuditClient;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_client::AuditClient;
 use tonic::Code;
 
-use super::CallError;
-use super::Client;
 use super::streams::Answers;
+use super::{CallError, Client};
 use crate::limits::VERIFY_DEADLINE;
 
 pub(crate) use v1::audit_answer::Answer;

@@ -1,32 +1,20 @@
 //! Backups: bytes stream through. What carries a key or a passphrase is wiped once it is encoded.
 
 use std::fs::File;
-use std::io;
-use std::io::Read;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use std::io::{self, Read};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use coffer_proto::bound::Bounded;
+use coffer_proto::v1;
 use futures_util::stream;
-use proto::bound::Bounded;
-use proto::v1;
-use tonic::Request;
-use tonic::Status;
 use tonic::codegen::http::uri::PathAndQuery;
-use zeroize::Zeroize;
-use zeroize::Zeroizing;
+use tonic::{Request, Status};
+use zeroize::{Zeroize, Zeroizing};
 
-use super::Answers;
-use super::BackupHeader;
-use super::CallError;
-use super::Client;
-use super::not_understood;
+use super::{Answers, BackupHeader, CallError, Client, not_understood};
 use crate::args::UpdateSwarmArgs;
-use crate::codec::Wipe;
-use crate::codec::Wiped;
-use crate::codec::WipingCodec;
-use crate::limits::BACKUP_DEADLINE;
-use crate::limits::BACKUP_PIECE_BYTES;
+use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES};
 use crate::objects::PendingKey;
 
 /// What a backup is opened with: one of them is not empty.

@@ -1,15 +1,11 @@
 //! Calls about what the root signed.
 
-use proto::v1;
-use proto::v1::certificates_client::CertificatesClient;
+use coffer_proto::v1;
+use coffer_proto::v1::certificates_client::CertificatesClient;
 
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::filled;
+use super::{CallError, Channel, Client, filled};
 use crate::limits::VERIFY_DEADLINE;
-use crate::objects::Certificate;
-use crate::objects::ChainReport;
+use crate::objects::{Certificate, ChainReport};
 
 impl Client {
     fn certificates_client(&self) -> CertificatesClient<Channel> {

@@ -1,23 +1,12 @@
 //! Messages to checked types and back, one function each.
 
-use proto::v1;
+use coffer_proto::v1;
 
-use super::CallError;
-use super::filled;
-use super::not_understood;
-use crate::objects::Event;
-use crate::objects::Holder;
-use crate::objects::JoinTokens;
-use crate::objects::KeyStatus;
-use crate::objects::LogLine;
-use crate::objects::Machine;
-use crate::objects::Meta;
-use crate::objects::Node;
-use crate::objects::Rollout;
-use crate::objects::Task;
-use crate::objects::TaskState;
-use crate::objects::Version;
-use crate::objects::Versioned;
+use super::{CallError, filled, not_understood};
+use crate::objects::{
+    Event, Holder, JoinTokens, KeyStatus, LogLine, Machine, Meta, Node, Rollout, Task, TaskState,
+    Version, Versioned,
+};
 
 pub(super) fn node(wire: v1::Node, self_id: &str) -> Result<Node, CallError> {
     let state = match wire.state() {
@@ -175,7 +164,9 @@ pub(super) fn task(wire: v1::Task) -> Result<Task, CallError> {
         command: wire.command,
         is_outdated: wire.is_outdated,
         // It is only shown.
-        container: wire.container.and_then(|one| service_spec::message::container_from(one).ok()),
+        container: wire
+            .container
+            .and_then(|one| coffer_service_spec::message::container_from(one).ok()),
     })
 }
 

@@ -1,21 +1,15 @@
 //! The two calls of a key that is no session yet. Each has a connection of its own: a manager closes these within seconds, and
 //! between them may come a passphrase, a touch or a browser.
 
-use pki::token::RootDigest;
-use proto::v1;
-use tonic::Code;
-use tonic::Status;
+use coffer_pki::token::RootDigest;
+use coffer_proto::v1;
+use tonic::{Code, Status};
 
-use super::CallError;
-use super::Client;
-use super::filled;
-use super::remote;
-use super::unreachable_managers;
+use super::{CallError, Client, filled, remote, unreachable_managers};
 use crate::context::Context;
 use crate::host::Host;
 use crate::session::Session;
-pub(crate) use proto::v1::LoginRequest;
-pub(crate) use proto::v1::LoginResponse;
+pub(crate) use coffer_proto::v1::{LoginRequest, LoginResponse};
 
 /// The managers of a context, to a key that is to become a session. The context's own root does not count: a first login has
 /// only a digest.

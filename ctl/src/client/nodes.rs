@@ -2,23 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use proto::v1;
-use proto::v1::nodes_client::NodesClient;
+use coffer_proto::v1;
+use coffer_proto::v1::nodes_client::NodesClient;
 
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::convert;
-use super::filled;
+use super::{CallError, Channel, Client, convert, filled};
 use crate::limits::JOIN_DEADLINE;
-use crate::objects::AskedManager;
-use crate::objects::Initialized;
-use crate::objects::JoinTokens;
-use crate::objects::Joined;
-use crate::objects::Node;
-use crate::objects::NodeChange;
-use crate::objects::Reenrolled;
-use crate::objects::Remains;
+use crate::objects::{
+    AskedManager, Initialized, JoinTokens, Joined, Node, NodeChange, Reenrolled, Remains,
+};
 
 fn availability(word: &str) -> v1::Availability {
     match word {

@@ -1,22 +1,14 @@
 //! Calls about requests for a role, and about policy files. The answers are only shown, and so they are handed on as they come.
 
-use proto::v1;
-use proto::v1::policy_client::PolicyClient;
-use proto::v1::requests_client::RequestsClient;
-use vault_core::access::Names;
-use vault_core::access::Role;
-use vault_core::access::Verdict;
-use vault_core::id::ObjectId;
+use coffer_core::access::{Names, Role, Verdict};
+use coffer_core::id::ObjectId;
+use coffer_proto::v1;
+use coffer_proto::v1::policy_client::PolicyClient;
+use coffer_proto::v1::requests_client::RequestsClient;
 
-use super::CallError;
-use super::Client;
-use super::not_understood;
+use super::{CallError, Client, not_understood};
 use crate::limits::PAGES_MAX;
-pub(crate) use proto::v1::AccessRequest;
-pub(crate) use proto::v1::Effect;
-pub(crate) use proto::v1::FactChange;
-pub(crate) use proto::v1::PolicyPlan;
-pub(crate) use proto::v1::Sample;
+pub(crate) use coffer_proto::v1::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 
 impl Client {
     /// The new request, and some who can approve it.

@@ -1,14 +1,12 @@
 //! Values of secrets on their way out of the cluster. Each is in a buffer that is wiped as soon as its answer is decoded.
 
-use proto::v1;
-use proto::v1::secrets_client::SecretsClient;
+use coffer_core::name::SecretName;
+use coffer_proto::v1;
+use coffer_proto::v1::secrets_client::SecretsClient;
 
-use super::CallError;
-use super::Client;
-use super::not_understood;
+use super::{CallError, Client, not_understood};
 use crate::limits::READ_BATCH_MAX;
 use crate::plaintext::Plaintext;
-use vault_core::name::SecretName;
 
 /// One version of a secret, in the clear.
 pub(crate) struct ReadSecret {

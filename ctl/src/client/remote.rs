@@ -1,36 +1,23 @@
 //! The way to a manager on another machine: TLS 1.3, with the key of a session. Nothing is sent, not even that key's
 //! certificate, before the manager has proved itself by the pinned API root.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
-use pki::login::LoginLine;
-use pki::login::SERVER_NAME;
-use pki::token::RootDigest;
+use coffer_pki::login::{LoginLine, SERVER_NAME};
+use coffer_pki::token::RootDigest;
 use rustix::net::sockopt;
-use rustls::CertificateError;
-use rustls::ClientConfig;
-use rustls::DigitallySignedStruct;
-use rustls::RootCertStore;
-use rustls::SignatureScheme;
-use rustls::client::Resumption;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::client::danger::ServerCertVerified;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::client::verify_server_name;
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring;
-use rustls::crypto::verify_tls13_signature;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::pki_types::ServerName;
-use rustls::pki_types::UnixTime;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -182,11 +169,9 @@ impl ServerCertVerifier for Pinned {
 
 #[cfg(test)]
 mod tests {
-    use pki::key::KeyDocument;
-    use pki::key::SigningKey;
-    use pki::login::Issuing;
-    use pki::login::LIFETIME_SECS;
-    use pki::pem::pem_to_der;
+    use coffer_pki::key::{KeyDocument, SigningKey};
+    use coffer_pki::login::{Issuing, LIFETIME_SECS};
+    use coffer_pki::pem::pem_to_der;
 
     use super::*;
     use crate::chance;

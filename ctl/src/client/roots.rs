@@ -1,24 +1,14 @@
 //! The swarm's root, and its rotation.
 
-use proto::v1;
-use proto::v1::roots_client::RootsClient;
-use tonic::Request;
-use tonic::Status;
+use coffer_proto::v1;
+use coffer_proto::v1::roots_client::RootsClient;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::Answers;
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::filled;
-use crate::codec::Wipe;
-use crate::codec::Wiped;
-use crate::codec::WipingCodec;
-use crate::objects::RootPhase;
-use crate::objects::RootRotation;
-use crate::objects::RootStatus;
-use crate::objects::RootWanted;
+use super::{Answers, CallError, Channel, Client, filled};
+use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::objects::{RootPhase, RootRotation, RootStatus, RootWanted};
 
 impl Wipe for v1::RotateRootRequest {
     fn wipe(&mut self) {

@@ -3,36 +3,25 @@
 //!
 //! A request that carries values is wiped once it is encoded.
 
-use std::num::NonZeroU32;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 
+use coffer_core::versioned::Class;
+use coffer_proto::bound::Bounded;
+use coffer_proto::codec::MessageCodec;
+use coffer_proto::v1;
 use prost::Message;
-use proto::bound::Bounded;
-use proto::codec::MessageCodec;
-use proto::v1;
-use tonic::Request;
-use tonic::Status;
 use tonic::codec::Codec;
 use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::CallError;
-use super::Client;
-use super::convert;
-use super::not_understood;
+use super::{CallError, Client, convert, not_understood};
 use crate::chance;
 use crate::client::RollbackStep;
-use crate::codec::Wipe;
-use crate::codec::Wiped;
-use crate::codec::WipingCodec;
-use crate::limits::PAGES_MAX;
-use crate::limits::REQUEST_BYTES_MAX;
-use crate::objects::Change;
-use crate::objects::Rotation;
-use crate::objects::Traits;
-use crate::objects::Versioned;
+use crate::codec::{Wipe, Wiped, WipingCodec};
+use crate::limits::{PAGES_MAX, REQUEST_BYTES_MAX};
+use crate::objects::{Change, Rotation, Traits, Versioned};
 use crate::plaintext::Plaintext;
-use vault_core::versioned::Class;
 
 impl Client {
     /// Creates all of them or none; their IDs come in the same order.

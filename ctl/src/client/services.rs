@@ -1,26 +1,17 @@
 //! Services, their tasks, and what the tasks wrote.
 
-use proto::v1;
-use proto::v1::services_client::ServicesClient;
-use service_spec::Service;
-use service_spec::message::spec_to;
-use vault_core::feature;
-use vault_core::feature::Level;
-use vault_core::service::ServiceSpec;
+use coffer_core::feature::{self, Level};
+use coffer_core::service::ServiceSpec;
+use coffer_proto::v1;
+use coffer_proto::v1::services_client::ServicesClient;
+use coffer_service_spec::Service;
+use coffer_service_spec::message::spec_to;
 
-use super::Answers;
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::Refusal;
-use super::convert;
-use super::filled;
-use super::not_understood;
+use super::{Answers, CallError, Channel, Client, Refusal, convert, filled, not_understood};
 use crate::chance;
 use crate::client::VolumeStatus;
 use crate::limits::PAGES_MAX;
-use crate::objects::LogLine;
-use crate::objects::Task;
+use crate::objects::{LogLine, Task};
 
 /// What tasks wrote, line by line.
 pub(crate) type LogLines = Answers<v1::LogsChunk, LogLine>;

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::net::UnixStream;
-use tokio::time::Instant;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How long the socket may be too busy to take one more connection.
 const PATIENCE: Duration = Duration::from_secs(20);

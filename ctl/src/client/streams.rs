@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use proto::v1;
-use proto::v1::events_client::EventsClient;
+use coffer_proto::v1;
+use coffer_proto::v1::events_client::EventsClient;
 use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::metadata::MetadataMap;
 
-use super::CallError;
-use super::Client;
-use super::convert;
-use super::translate;
+use super::{CallError, Client, convert, translate};
 use crate::host::Host;
 use crate::limits::CALL_DEADLINE;
 use crate::objects::Event;

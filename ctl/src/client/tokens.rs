@@ -1,16 +1,11 @@
 //! Calls about join tokens beside the standing ones.
 
-use proto::v1;
-use proto::v1::tokens_client::TokensClient;
+use coffer_proto::v1;
+use coffer_proto::v1::tokens_client::TokensClient;
 
-use super::CallError;
-use super::Channel;
-use super::Client;
-use super::filled;
 use super::nodes::role;
-use super::not_understood;
-use crate::objects::MadeToken;
-use crate::objects::Token;
+use super::{CallError, Channel, Client, filled, not_understood};
+use crate::objects::{MadeToken, Token};
 
 impl Client {
     fn tokens_client(&self) -> TokensClient<Channel> {

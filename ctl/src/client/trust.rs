@@ -1,15 +1,12 @@
 //! Issuers, and new logins of programs.
 
-use proto::v1;
+use coffer_proto::v1;
 
-use super::CallError;
-use super::Client;
-pub(crate) use proto::v1::AccessToken;
-pub(crate) use proto::v1::AddLoginRequest as NewLogin;
-pub(crate) use proto::v1::AddLoginResponse as AddedLogin;
-pub(crate) use proto::v1::Issuer;
-pub(crate) use proto::v1::ListedIssuer;
-pub(crate) use proto::v1::add_login_request::Way as NewWay;
+use super::{CallError, Client};
+pub(crate) use coffer_proto::v1::add_login_request::Way as NewWay;
+pub(crate) use coffer_proto::v1::{
+    AccessToken, AddLoginRequest as NewLogin, AddLoginResponse as AddedLogin, Issuer, ListedIssuer,
+};
 
 impl Client {
     pub(crate) async fn add_login(&self, login: NewLogin) -> Result<AddedLogin, CallError> {

@@ -1,18 +1,15 @@
 //! Nobody waits in silence: standard error says what an answer waits for, once it is late. Logs, events and whoever waits
 //! for a service begin with an answer, and have their own progress from then on.
 
-use std::io;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use proto::v1;
-use tokio::time::sleep;
-use tokio::time::timeout;
-use tonic::Response;
-use tonic::Status;
-use vault_core::health::NO_LEADER;
+use coffer_core::health::NO_LEADER;
+use coffer_proto::v1;
+use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
 
 use super::Client;
 use crate::out;

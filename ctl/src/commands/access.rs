@@ -10,32 +10,19 @@ mod roles;
 mod trust;
 mod words;
 
-use std::io;
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 
-use vault_core::access::Kind;
-use vault_core::access::Names;
-use vault_core::access::Verb;
+use coffer_core::access::{Kind, Names, Verb};
 
-use crate::args::AccessCommand;
-use crate::args::BindingArgs;
-use crate::args::GroupCommand;
-use crate::args::InviteArgs;
-use crate::args::PolicyCommand;
-use crate::args::UpdateIdentityArgs;
-use crate::client;
-use crate::client::Binding;
-use crate::client::Client;
-use crate::client::GrantResponse;
-use crate::client::IdentityChange;
-use crate::clock;
+use crate::args::{
+    AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
+};
+use crate::client::{self, Binding, Client, GrantResponse, IdentityChange};
 use crate::commands::each;
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
-use crate::host::Choice;
-use crate::host::Host;
-use crate::human;
-use crate::out;
+use crate::host::{Choice, Host};
+use crate::{clock, human, out};
 
 /// Why nothing is changed, as far as that is decided here.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,23 +8,16 @@ mod verify;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::args::AuditArgs;
-use crate::args::AuditCommand;
-use crate::args::QueryArgs;
+use crate::args::{AuditArgs, AuditCommand, QueryArgs};
 use crate::client::Client;
-use crate::client::audit::Answer;
-use crate::client::audit::AuditCursor;
-use crate::client::audit::AuditQuery;
-use crate::clock;
+use crate::client::audit::{Answer, AuditCursor, AuditQuery};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::lines::LineFormat;
-use crate::out;
-use crate::private_file;
-use crate::private_file::WriteError;
+use crate::private_file::{self, WriteError};
+use crate::{clock, out};
 
 /// Why not all is shown.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

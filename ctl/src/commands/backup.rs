@@ -5,24 +5,17 @@ mod keygen;
 mod target;
 
 use std::fs::File;
-use std::io;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use serde_json::json;
 
-use crate::args::BackupCommand;
-use crate::args::BackupKeyArgs;
-use crate::args::SaveBackupArgs;
-use crate::client::BackupHeader;
-use crate::client::Client;
-use crate::client::Restored;
-use crate::client::SendError;
+use crate::args::{BackupCommand, BackupKeyArgs, SaveBackupArgs};
+use crate::client::{BackupHeader, Client, Restored, SendError};
 use crate::commands::lock;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::human::os_error;
+use crate::human::{self, os_error};
 use crate::limits::BACKUP_START_BYTES;
 use crate::out;
 use target::Target;

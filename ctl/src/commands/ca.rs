@@ -1,23 +1,13 @@
 //! `coffer swarm ca`: the root's certificate, what it signed, and what of that was taken back.
 
-use crate::args::CaArgs;
-use crate::args::CaCommand;
-use crate::args::CaLogArgs;
+use crate::args::{CaArgs, CaCommand, CaLogArgs};
 use crate::client::Client;
 use crate::commands::root;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
-use crate::objects::Certificate;
-use crate::objects::ChainReport;
-use crate::objects::Labels;
-use crate::out;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::objects::{Certificate, ChainReport, Labels};
+use crate::{human, out};
 
 const COLUMNS: &[Column] = &[
     shown("Number", "NUMBER"),

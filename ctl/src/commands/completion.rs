@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
+use coffer_core::versioned::Class;
 use tokio::time::timeout;
 
-use crate::args;
-use crate::args::Shell;
+use crate::args::{self, Shell};
 use crate::client::Client;
-use crate::complete;
-use crate::complete::Kind;
-use crate::complete::Next;
+use crate::complete::{self, Kind, Next};
 use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
-use vault_core::versioned::Class;
 
 /// Somebody waits with his fingers on the keys.
 const PATIENCE: Duration = Duration::from_secs(1);

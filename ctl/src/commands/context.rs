@@ -1,28 +1,13 @@
 //! `coffer context`: the clusters that this user knows. No daemon is asked.
 
-use crate::args::ContextCommand;
-use crate::args::ListArgs;
-use crate::clock;
-use crate::context;
-use crate::context::Context;
-use crate::context::ContextError;
-use crate::context::ContextName;
-use crate::context::LOCAL;
-use crate::exit;
-use crate::exit::Failure;
-use crate::host;
-use crate::host::Choice;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
+use crate::args::{ContextCommand, ListArgs};
+use crate::context::{self, Context, ContextError, ContextName, LOCAL};
+use crate::exit::{self, Failure};
+use crate::host::{self, Choice};
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;
-use crate::out;
-use crate::session;
-use crate::session::Session;
+use crate::session::{self, Session};
+use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),

@@ -2,22 +2,17 @@
 //!
 //! Interrupted, it leaves the service alone: the cluster goes on without an onlooker.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use service_spec::Service;
-use tokio::time::Instant;
-use tokio::time::timeout_at;
-use vault_core::service::Cause;
-use vault_core::service::Progress as Stage;
-use vault_core::service::RestartCondition;
+use coffer_core::service::{Cause, Progress as Stage, RestartCondition};
+use coffer_service_spec::Service;
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
 use crate::commands::service::ServiceError;
 use crate::exit::Failure;
-use crate::objects::Task;
-use crate::objects::TaskState;
+use crate::objects::{Task, TaskState};
 use crate::out;
 use crate::signals::Signals;
 
@@ -181,11 +176,9 @@ fn describe(task: &Task) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::name::ServiceName;
-    use vault_core::service::ServiceSpec;
-    use vault_core::service::TaskSpec;
-    use vault_core::service::Update;
-    use vault_core::time::Timestamp;
+    use coffer_core::name::ServiceName;
+    use coffer_core::service::{ServiceSpec, TaskSpec, Update};
+    use coffer_core::time::Timestamp;
 
     use super::*;
 

@@ -5,14 +5,12 @@ mod place;
 mod show;
 
 use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::args::DevArgs;
 use crate::client::CallError;
 use crate::exit::Failure;
-use crate::host::Host;
-use crate::host::HostError;
+use crate::host::{Host, HostError};
 use crate::out;
 use crate::signals::Signals;
 use daemon::Daemon;
@@ -23,7 +21,7 @@ use place::Place;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
     #[error(
-        "cofferd is neither beside coffer nor in PATH; build it with 'cargo build -p vault' in the \
+        "cofferd is neither beside coffer nor in PATH; build it with 'cargo build -p coffer-daemon' in the \
          source tree, or put its folder into PATH"
     )]
     NoDaemon,

@@ -1,8 +1,7 @@
 //! Commands that take several names or IDs: what can be done is done, then comes what was wrong with the others.
 
 use crate::client::CallError;
-use crate::exit;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
 use crate::out;
 
 /// Does it with each, and prints those with which it went well, as they were typed.

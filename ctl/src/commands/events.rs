@@ -1,22 +1,16 @@
 //! `coffer events`: one line for each change of an object, from an index or a moment on.
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::args::EventsArgs;
-use crate::args::Since;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
-use crate::clock;
+use crate::args::{EventsArgs, Since};
+use crate::client::{CallError, Client, Refusal};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
 use crate::limits::EVENTS_QUIET;
 use crate::lines::LineFormat;
 use crate::objects::Event;
-use crate::out;
+use crate::{clock, human, out};
 
 const KINDS: &[&str] = &["secret", "config", "service", "node", "swarm", "token"];
 const ACTIONS: &[&str] = &["create", "update", "remove"];

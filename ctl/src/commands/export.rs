@@ -1,26 +1,18 @@
 //! `coffer export`: values as a tar archive, sealed with age on this machine. Nothing is written before it is sealed.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::fs::File;
-use std::io;
-use std::io::IsTerminal as _;
-use std::io::Write;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write};
 
-use age::Encryptor;
-use age::Recipient;
-use age::x25519;
-use vault_core::versioned::Class;
+use age::{Encryptor, Recipient, x25519};
+use coffer_core::versioned::Class;
 
 use crate::args::ExportArgs;
-use crate::client::Client;
-use crate::client::ReadSecret;
-use crate::clock;
+use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::NS_PER_SEC;
-use crate::out;
-use crate::private_file;
+use crate::{clock, out, private_file};
 
 /// Everything in an archive fills whole blocks, and two empty ones end it.
 const BLOCK_BYTES: usize = 512;

@@ -15,14 +15,13 @@ mod server;
 mod target;
 mod vault;
 
+use coffer_core::versioned::Class;
 use zeroize::Zeroizing;
 
 use crate::args::ImportCommand;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::plaintext::Plaintext;
-use crate::plaintext::ReadError;
-use vault_core::versioned::Class;
+use crate::plaintext::{Plaintext, ReadError};
 
 /// Imports from one of the places.
 pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failure> {

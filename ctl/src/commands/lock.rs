@@ -1,22 +1,15 @@
 //! `coffer swarm update --autolock`, `unlock-key` and `unlock`.
 
-use std::io::IsTerminal;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 
 use zeroize::Zeroizing;
 
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
+use crate::client::{CallError, Client, Refusal};
 use crate::exit::Failure;
-use crate::host::Host;
-use crate::host::Reading;
-use crate::objects::LockedDisks;
-use crate::objects::PendingKey;
-use crate::objects::UnlockKeys;
-use crate::out;
+use crate::host::{Host, Reading};
+use crate::objects::{LockedDisks, PendingKey, UnlockKeys};
 use crate::plaintext::ReadError;
-use crate::prompt;
+use crate::{out, prompt};
 
 /// An unlock key has 52 characters.
 const KEY_BYTES_MAX: usize = 1_024;

@@ -5,46 +5,24 @@ mod program;
 mod ssh;
 mod web;
 
-use std::io;
-use std::io::IsTerminal as _;
-use std::path::Path;
-use std::path::PathBuf;
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pki::login::LoginLine;
-use pki::login::LoginLineError;
-use pki::login::code_text;
-use pki::login::is_addr;
-use pki::token::RootDigest;
+use coffer_pki::login::{LoginLine, LoginLineError, code_text, is_addr};
+use coffer_pki::token::RootDigest;
 use zeroize::Zeroizing;
 
 use crate::args::LoginArgs;
-use crate::client::Answered;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Entrance;
-use crate::client::LoginRequest;
-use crate::client::LoginResponse;
-use crate::client::Refusal;
-use crate::context;
-use crate::context::Context;
-use crate::context::ContextError;
-use crate::context::ContextName;
+use crate::client::{Answered, CallError, Client, Entrance, LoginRequest, LoginResponse, Refusal};
+use crate::context::{self, Context, ContextError, ContextName};
 use crate::exit::Failure;
-use crate::host::Choice;
-use crate::host::Host;
-use crate::human;
-use crate::limits::ADDRS_MAX;
-use crate::limits::LOGIN_LINE_BYTES_MAX;
-use crate::out;
-use crate::plaintext;
-use crate::prompt;
-use crate::session;
-use crate::session::Session;
-use program::Credential;
-use program::CredentialError;
-pub(super) use program::JWT_VARIABLE;
-pub(super) use program::POD_FOLDER;
+use crate::host::{Choice, Host};
+use crate::limits::{ADDRS_MAX, LOGIN_LINE_BYTES_MAX};
+use crate::session::{self, Session};
+use crate::{human, out, plaintext, prompt};
+use program::{Credential, CredentialError};
+pub(super) use program::{JWT_VARIABLE, POD_FOLDER};
 
 /// Nobody is there to repeat a program's command: it waits so long, and tries again, while a manager elects or fetches keys.
 const PROGRAM_PAUSES: [Duration; 3] =
@@ -207,7 +185,7 @@ async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<Enter
     let (session, digest) = Session::generate()?;
     let entrance = Entrance { context, root, session: &session };
     let Answered { answer: asked, addr, .. } = entrance.challenge(None).await?;
-    let message = pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
+    let message = coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
     let (ssh_signature, code) = (ssh::sign(&context.ssh_key, &message)?, code.to_owned());
     let request =
         LoginRequest { challenge: asked.challenge, ssh_signature, code, ..LoginRequest::default() };

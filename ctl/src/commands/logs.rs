@@ -2,13 +2,11 @@
 
 use crate::args::LogsArgs;
 use crate::client::Client;
-use crate::clock;
 use crate::commands::service::short_id;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
 use crate::objects::LogLine;
-use crate::out;
+use crate::{clock, human, out};
 
 /// Prints lines until there are no more; what went to standard error goes there again.
 pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {

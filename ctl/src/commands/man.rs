@@ -3,9 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::args;
 use crate::exit::Failure;
-use crate::man;
+use crate::{args, man};
 
 /// Writes a file for each command into a directory that is there.
 pub(crate) fn write(directory: &Path) -> Result<(), Failure> {

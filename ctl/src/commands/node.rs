@@ -3,35 +3,18 @@
 mod pretty;
 pub(crate) mod renew;
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::args::FilterArgs;
-use crate::args::ListArgs;
-use crate::args::ReenrollArgs;
-use crate::args::UpdateNodeArgs;
+use crate::args::{FilterArgs, ListArgs, ReenrollArgs, UpdateNodeArgs};
 use crate::client::Client;
-use crate::clock;
-use crate::commands::each;
-use crate::commands::role_progress;
-use crate::exit;
-use crate::exit::Failure;
+use crate::commands::{each, role_progress};
+use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
-use crate::human;
 use crate::inspect::Shape;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
-use crate::natural;
-use crate::objects::Labels;
-use crate::objects::Node;
-use crate::objects::NodeChange;
-use crate::objects::Reenrolled;
-use crate::out;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::objects::{Labels, Node, NodeChange, Reenrolled};
+use crate::{clock, human, natural, out};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),

@@ -1,21 +1,17 @@
 //! `coffer secret read` and `coffer exec`: values for a pipe, a file or a command of this machine.
 
 use std::ffi::OsStr;
-use std::io;
-use std::io::IsTerminal as _;
-use std::io::Write as _;
+use std::io::{self, IsTerminal as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use crate::args::ExecArgs;
-use crate::args::ReadSecretArgs;
+use crate::args::{ExecArgs, ReadSecretArgs};
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
-use crate::out;
-use crate::private_file;
+use crate::{out, private_file};
 
 /// As shells have them.
 const CODE_CANNOT_RUN: u8 = 126;

@@ -4,20 +4,16 @@
 
 use std::path::Path;
 
-use crate::args::ExternalCa;
-use crate::args::RootArgs;
+use coffer_core::versioned::Class;
+
+use crate::args::{ExternalCa, RootArgs};
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::objects::RootPhase;
-use crate::objects::RootRotation;
-use crate::objects::RootStatus;
-use crate::objects::RootWanted;
-use crate::out;
+use crate::objects::{RootPhase, RootRotation, RootStatus, RootWanted};
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
-use vault_core::versioned::Class;
+use crate::{human, out};
 
 /// What cannot be asked for. The texts are Docker's where it has one.
 #[derive(Debug, thiserror::Error)]

@@ -5,27 +5,19 @@ mod name;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::name::ServiceName;
+use coffer_core::service::{Follow, Placement, RestartCondition, ServiceSpec, TaskSpec};
 use tokio::time::timeout;
-use vault_core::name::ServiceName;
-use vault_core::service::Follow;
-use vault_core::service::Placement;
-use vault_core::service::RestartCondition;
-use vault_core::service::ServiceSpec;
-use vault_core::service::TaskSpec;
 
-use crate::args::RunArgs;
-use crate::args::SettingArgs;
-use crate::chance;
-use crate::client::Client;
-use crate::client::LogLines;
+use crate::args::{RunArgs, SettingArgs};
+use crate::client::{Client, LogLines};
 use crate::commands::service;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::POLL_EVERY;
-use crate::objects::Task;
-use crate::objects::TaskState;
-use crate::out;
+use crate::objects::{Task, TaskState};
 use crate::signals::Signals;
+use crate::{chance, out};
 
 /// What is still on its way once the command has ended comes soon.
 const LAST_LINES_PATIENCE: Duration = Duration::from_secs(2);

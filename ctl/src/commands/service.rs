@@ -4,40 +4,22 @@ mod change;
 mod error;
 mod pretty;
 
-use service_spec::Service;
-use service_spec::docker;
-use vault_core::service::ServiceSpec;
-use vault_core::service::Word;
+use coffer_core::service::{ServiceSpec, Word};
+use coffer_service_spec::{Service, docker};
 
-use crate::args::FilterArgs;
-use crate::args::ListArgs;
+use crate::args::{FilterArgs, ListArgs};
 use crate::client::Client;
-use crate::clock;
 use crate::commands::each;
-use crate::exit;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::inspect::Shape;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::labels_cell;
-use crate::listing::shown;
-use crate::natural;
-use crate::out;
-use crate::table;
-pub(crate) use change::change_files;
-pub(crate) use change::create;
-pub(crate) use change::grant_files;
-pub(crate) use change::grant_registry;
-pub(crate) use change::refuse_duplicates;
-pub(crate) use change::rollback;
-pub(crate) use change::scale;
-pub(crate) use change::update;
-pub(crate) use change::wait;
+use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
+use crate::{clock, natural, out, table};
+pub(crate) use change::{
+    change_files, create, grant_files, grant_registry, refuse_duplicates, rollback, scale, update,
+    wait,
+};
 pub(crate) use error::ServiceError;
 
 /// Characters of an ID in a list.
@@ -179,8 +161,8 @@ fn require_no_engines(engines: Vec<String>) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::name::ServiceName;
-    use vault_core::service::TaskSpec;
+    use coffer_core::name::ServiceName;
+    use coffer_core::service::TaskSpec;
 
     use super::*;
 

@@ -7,36 +7,24 @@ mod undo;
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use coffer_core::versioned::Class;
+use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
-use crate::args::ComposeArgs;
-use crate::args::ListArgs;
-use crate::args::StackCommand;
+use crate::args::{ComposeArgs, ListArgs, StackCommand};
 use crate::client::Client;
 use crate::commands::service;
-use crate::commands::tasks;
-use crate::commands::tasks::Of;
-use crate::compose;
-use crate::compose::File;
-use crate::compose::STACK_LABEL;
-use crate::exit;
-use crate::exit::Failure;
+use crate::commands::tasks::{self, Of};
+use crate::compose::{self, File, STACK_LABEL};
+use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::COMPOSE_BYTES_MAX;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::shown;
-use crate::natural;
+use crate::listing::{Column, Format, Listing, Row, shown};
 use crate::objects::Labels;
-use crate::out;
-use service_spec::Service;
-use vault_core::versioned::Class;
+use crate::{natural, out};
 
 /// Why a stack is not what it should be.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

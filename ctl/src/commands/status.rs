@@ -2,18 +2,11 @@
 
 use serde_json::json;
 
-use crate::client::BackupState;
-use crate::client::Client;
-use crate::client::ControllerState;
-use crate::client::ManagerState;
-use crate::client::StatusResponse;
-use crate::client::Warning;
-use crate::clock;
+use crate::client::{BackupState, Client, ControllerState, ManagerState, StatusResponse, Warning};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::holdings;
-use crate::out;
-use crate::table;
+use crate::{clock, out, table};
 
 const DAY_SECS: u64 = 86_400;
 /// The cluster answers and is not healthy.

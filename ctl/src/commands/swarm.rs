@@ -1,26 +1,15 @@
 //! `coffer swarm`: the first manager, and the tokens that others would join with.
 
-use std::io::IsTerminal;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 
-use crate::args::ExternalCa;
-use crate::args::JoinArgs;
-use crate::args::SwarmSettingsArgs;
-use crate::args::UpdateSwarmArgs;
-use crate::client::Client;
-use crate::client::StatusResponse;
-use crate::clock;
-use crate::commands::lock;
-use crate::commands::role_progress;
-use crate::commands::root;
+use crate::args::{ExternalCa, JoinArgs, SwarmSettingsArgs, UpdateSwarmArgs};
+use crate::client::{Client, StatusResponse};
 use crate::commands::versioned::confirm;
+use crate::commands::{lock, role_progress, root};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::objects::AskedManager;
-use crate::objects::Initialized;
-use crate::objects::Remains;
-use crate::out;
+use crate::objects::{AskedManager, Initialized, Remains};
+use crate::{clock, human, out};
 
 /// What stands above the reason.
 const SWARM_WITHOUT_EXTERNAL: &str = "This node is a manager of a new swarm, whose managers sign by a root of their own. \

@@ -3,35 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use service_spec::Service;
-use vault_core::filter::Pairs;
-use vault_core::service::Word;
+use coffer_core::filter::Pairs;
+use coffer_core::service::Word;
+use coffer_service_spec::Service;
 
 use crate::args::TaskListArgs;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::clock;
-use crate::commands::service::SHORT_COMMAND;
-use crate::commands::service::quoted;
-use crate::commands::service::short_id;
-use crate::commands::service::started;
-use crate::exit;
-use crate::exit::Failure;
+use crate::client::{CallError, Client};
+use crate::commands::service::{SHORT_COMMAND, quoted, short_id, started};
+use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
-use crate::natural;
-use crate::objects::Labels;
-use crate::objects::Task;
-use crate::objects::TaskState;
-use crate::out;
-use crate::table;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::objects::{Labels, Task, TaskState};
+use crate::{clock, human, natural, out, table};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),
@@ -207,10 +191,8 @@ fn row(task: &Task, name: String, look: &Look) -> Row {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::name::ServiceName;
-    use vault_core::service::RestartCondition;
-    use vault_core::service::ServiceSpec;
-    use vault_core::service::TaskSpec;
+    use coffer_core::name::ServiceName;
+    use coffer_core::service::{RestartCondition, ServiceSpec, TaskSpec};
 
     use super::*;
 

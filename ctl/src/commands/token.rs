@@ -1,24 +1,14 @@
 //! `coffer swarm join-token create`, `ls` and `revoke`: tokens beside the two standing ones.
 
-use crate::args::CreateTokenArgs;
-use crate::args::ListArgs;
-use crate::args::TokenCommand;
+use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
 use crate::client::Client;
-use crate::clock;
 use crate::commands::each;
-use crate::commands::swarm::SwarmError;
-use crate::commands::swarm::join_text;
+use crate::commands::swarm::{SwarmError, join_text};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::shown;
-use crate::objects::Labels;
-use crate::objects::Token;
-use crate::out;
+use crate::listing::{Column, Format, Listing, Row, shown};
+use crate::objects::{Labels, Token};
+use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),

@@ -15,18 +15,16 @@ mod wait;
 
 use std::path::Path;
 
+use coffer_core::versioned::Class;
+
 use self::change::Sure;
-use crate::args::CreateArgs;
-use crate::args::ListArgs;
-use crate::args::ValueCommand;
+use crate::args::{CreateArgs, ListArgs, ValueCommand};
 use crate::client::Client;
 use crate::exit::Failure;
-use crate::folder;
 use crate::host::Host;
 use crate::objects::Traits;
-use crate::out;
 use crate::plaintext::Plaintext;
-use vault_core::versioned::Class;
+use crate::{folder, out};
 
 /// Why a command is refused before the daemon is asked to act.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,39 +4,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use service_spec::Service;
-use vault_core::labels::Labels;
-use vault_core::name::ServiceName;
-use vault_core::service::Mode;
-use vault_core::service::Placement;
-use vault_core::service::ServiceSpec;
-use vault_core::service::TaskSpec;
-use vault_core::service::UpdateRules;
-use vault_core::versioned::Class;
-use vault_core::volume::{VOLUME_COMMAND, VOLUME_LABEL};
+use coffer_core::labels::Labels;
+use coffer_core::name::ServiceName;
+use coffer_core::service::{Mode, Placement, ServiceSpec, TaskSpec, UpdateRules};
+use coffer_core::versioned::Class;
+use coffer_core::volume::{VOLUME_COMMAND, VOLUME_LABEL};
+use coffer_service_spec::Service;
 
-use crate::args::CreateVolumeArgs;
-use crate::args::UpdateVolumeArgs;
-use crate::args::VolumeCommand;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::VolumeConsumer;
-use crate::client::VolumeStatus;
+use crate::args::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
+use crate::client::{CallError, Client, VolumeConsumer, VolumeStatus};
 use crate::commands::service;
-use crate::exit;
-use crate::exit::Failure;
-use crate::grant;
+use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::labels_cell;
-use crate::listing::shown;
-use crate::natural;
-use crate::objects;
-use crate::out;
+use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
+use crate::{grant, natural, objects, out};
 
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),

@@ -2,26 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use vault_core::service::ContainerOptions;
-use vault_core::service::DnsConfig;
-use vault_core::service::Limits;
-use vault_core::service::Mount;
-use vault_core::service::Port;
-use vault_core::service::Privileges;
-use vault_core::service::Reserved;
-use vault_core::service::Source;
-use vault_core::service::Ulimit;
-use vault_core::service::Volume;
+use coffer_core::service::{
+    ContainerOptions, DnsConfig, Limits, Mount, Port, Privileges, Reserved, Source, Ulimit, Volume,
+};
 
-use super::Around;
-use super::checked_labels;
-use super::given::ComposeError;
-use super::given::Place;
+use super::given::{ComposeError, Place};
 use super::network::Networks;
-use crate::args::capability;
-use crate::args::parse_bytes;
-use crate::args::parse_cpus;
-use crate::args::parse_port;
+use super::{Around, checked_labels};
+use crate::args::{capability, parse_bytes, parse_cpus, parse_port};
 
 /// What is read of a service here.
 pub(super) const KNOWN: &[&str] = &[

@@ -2,14 +2,10 @@
 
 use std::fmt::Display;
 
+use coffer_core::service::Word;
 use serde_json::Value;
-use vault_core::service::Word;
 
-use crate::args::Words;
-use crate::args::parse_bytes;
-use crate::args::parse_duration;
-use crate::args::parse_share;
-use crate::args::parse_words;
+use crate::args::{Words, parse_bytes, parse_duration, parse_share, parse_words};
 
 /// Why a compose file cannot be followed. No text has a value in it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +28,7 @@ pub(crate) enum ComposeError {
     #[error("{path} is external: it cannot have {key} here")]
     External { path: String, key: &'static str },
     #[error("{path}: there is no {class} {name} in the file's {class}s")]
-    Undefined { path: String, class: vault_core::versioned::Class, name: String },
+    Undefined { path: String, class: coffer_core::versioned::Class, name: String },
     #[error("{path}: {reason}")]
     Refused { path: String, reason: String },
 }

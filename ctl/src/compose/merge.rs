@@ -1,10 +1,8 @@
 //! Several compose files as one: what a later one says goes over what the earlier ones said.
 
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use serde_json::Map;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// Lists that are one thing, not a number of things.
 const WHOLE: &[&str] = &["command", "entrypoint", "test"];

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vault_core::service::Attachment;
-use vault_core::service::Network;
+use coffer_core::service::{Attachment, Network};
 
-use super::given::ComposeError;
-use super::given::Place;
+use super::given::{ComposeError, Place};
 
 const DEFAULT: &str = "default";
 

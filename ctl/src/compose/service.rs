@@ -2,34 +2,17 @@
 
 use std::path::Path;
 
-use vault_core::name::ServiceName;
-use vault_core::service::Follow;
-use vault_core::service::Health;
-use vault_core::service::Hostname;
-use vault_core::service::Placement;
-use vault_core::service::RestartCondition;
-use vault_core::service::RestartPolicy;
-use vault_core::service::ServiceSpec;
-use vault_core::service::Signal;
-use vault_core::service::Start;
-use vault_core::service::Stop;
-use vault_core::service::TaskSpec;
-use vault_core::service::UpdateRules;
-use vault_core::service::Workdir;
-use vault_core::versioned::Class;
+use coffer_core::name::ServiceName;
+use coffer_core::service::{
+    Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy, ServiceSpec, Signal,
+    Start, Stop, TaskSpec, UpdateRules, Workdir,
+};
+use coffer_core::versioned::Class;
 
-use super::Around;
-use super::Beside;
-use super::StackValue;
-use super::checked_labels;
-use super::container;
-use super::given::ComposeError;
-use super::given::Place;
+use super::given::{ComposeError, Place};
+use super::{Around, Beside, StackValue, checked_labels, container};
 use crate::environment;
-use crate::grant;
-use crate::grant::GrantRequest;
-use crate::grant::MODE_DEFAULT;
-use crate::grant::parse_mode;
+use crate::grant::{self, GrantRequest, MODE_DEFAULT, parse_mode};
 
 /// What is read of a service.
 const KNOWN: &[&str] = &[

@@ -1,13 +1,8 @@
 //! Compose files as people write them, and what becomes of them.
 
-use vault_core::service::FailureAction;
-use vault_core::service::Follow;
-use vault_core::service::Limits;
-use vault_core::service::Network;
-use vault_core::service::Order;
-use vault_core::service::Protocol;
-use vault_core::service::RestartCondition;
-use vault_core::service::Source as Mounted;
+use coffer_core::service::{
+    FailureAction, Follow, Limits, Network, Order, Protocol, RestartCondition, Source as Mounted,
+};
 
 use super::*;
 

@@ -2,14 +2,12 @@
 
 use std::path::PathBuf;
 
+use coffer_core::versioned::Class;
 use zeroize::Zeroizing;
 
-use super::Around;
-use super::given::ComposeError;
-use super::given::Place;
-use super::labelled;
+use super::given::{ComposeError, Place};
+use super::{Around, labelled};
 use crate::objects::Labels;
-use vault_core::versioned::Class;
 
 /// One secret or config that services of the stack may read.
 pub(crate) struct StackValue {

@@ -1,13 +1,8 @@
 //! Which daemon a command goes to: `-H`, `--context`, `COFFER_HOST`, `COFFER_CONTEXT`, the context that was chosen last, in
 //! this order.
 
-use super::Host;
-use super::HostError;
-use crate::context;
-use crate::context::Context;
-use crate::context::ContextError;
-use crate::context::ContextName;
-use crate::context::LOCAL;
+use super::{Host, HostError};
+use crate::context::{self, Context, ContextError, ContextName, LOCAL};
 
 const HOST_VARIABLE: &str = "COFFER_HOST";
 const CONTEXT_VARIABLE: &str = "COFFER_CONTEXT";

@@ -1,7 +1,6 @@
 //! Tasks, as the daemon's answers say them.
 
-use vault_core::task::ContainerStatus;
-use vault_core::task::TaskState;
+use coffer_core::task::{ContainerStatus, TaskState};
 
 pub(crate) struct Task {
     pub(crate) id: String,

@@ -2,10 +2,7 @@
 
 use std::fs;
 
-use crate::support::Run;
-use crate::support::Scratch;
-use crate::support::coffer;
-use crate::support::run;
+use crate::support::{Run, Scratch, coffer, run};
 use crate::verbs::printed;
 
 /// A user with the contexts `prod` and `test`, who is logged in to neither.

@@ -1,22 +1,14 @@
 //! `coffer dev` around a stand-in for `cofferd`: its show, its failures, and that nothing is left.
 
 use std::fs;
-use std::io::BufRead;
-use std::io::BufReader;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::Command;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
-use rustix::process::Pid;
-use rustix::process::Signal;
-use rustix::process::kill_process;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::fake::Fake;
-use crate::fake::daemon_script;
-use crate::support::Scratch;
-use crate::support::install;
-use crate::support::run;
+use crate::fake::{Fake, daemon_script};
+use crate::support::{Scratch, install, run};
 
 /// A folder with `coffer`, a runtime directory, and this script as `cofferd`.
 fn installed(script: Option<&str>) -> Scratch {
@@ -111,5 +103,5 @@ fn a_daemon_that_was_not_built_is_said_with_what_to_do() {
     command.env("PATH", scratch.path("run"));
     let run = run(command, b"");
     assert_eq!(run.code, Some(1));
-    assert!(run.stderr.contains("build it with 'cargo build -p vault'"), "{}", run.stderr);
+    assert!(run.stderr.contains("build it with 'cargo build -p coffer-daemon'"), "{}", run.stderr);
 }

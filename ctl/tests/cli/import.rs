@@ -1,18 +1,14 @@
 //! `coffer import` against the fake daemon, and small servers that answer as Vault and a Docker Engine do.
 
-use std::fs;
-use std::io::Read;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixListener;
-use std::sync::Arc;
-use std::sync::Mutex;
-use std::thread;
+use std::sync::{Arc, Mutex};
+use std::{fs, thread};
 
 use crate::fake::Fake;
-use crate::support::Run;
-use crate::support::Scratch;
+use crate::support::{Run, Scratch};
 use crate::verbs::printed;
 
 const LINES: &str = "{{.Source}}|{{.Name}}|{{.Result}}|{{.Detail}}";

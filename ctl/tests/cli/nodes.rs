@@ -1,10 +1,8 @@
 //! Joining, leaving, nodes and the status screen against the fake daemon.
 
-use crate::fake::Fake;
-use crate::fake::NODE;
+use crate::fake::{Fake, NODE};
 use crate::support::Run;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::verbs::{failed, printed};
 
 #[test]
 fn a_node_joins_with_a_token_from_the_line_or_from_standard_input() {

@@ -1,20 +1,14 @@
 //! Values on their way out, against the fake daemon: `secret read`, `secret edit`, `exec` and `export`.
 
 use std::fs;
-use std::io::Read as _;
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::fs::symlink;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 
 use crate::fake::Fake;
-use crate::support::Run;
-use crate::support::Scratch;
-use crate::support::coffer;
-use crate::support::run;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::support::{Run, Scratch, coffer, run};
+use crate::verbs::{failed, printed};
 
 /// A daemon with these secrets.
 fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {

@@ -1,20 +1,14 @@
 //! Every refused command line: its text, its exit code, and that nothing was printed as a result.
 
-use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
+use std::{fs, thread};
 
-use crate::support::Run;
-use crate::support::Scratch;
-use crate::support::coffer;
-use crate::support::install;
-use crate::support::run;
-use crate::support::run_at;
+use crate::support::{Run, Scratch, coffer, install, run, run_at};
 
 /// A user without rights.
 const NOBODY: u32 = 65_534;

@@ -1,20 +1,14 @@
 //! Events, the audit and the rotation of keys against the fake daemon.
 
-use std::io::BufRead;
-use std::io::BufReader;
-use std::io::Read;
-use std::process::Command;
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
 
-use proto::v1;
-use rustix::process::Pid;
-use rustix::process::Signal;
-use rustix::process::kill_process;
+use coffer_proto::v1;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::Fake;
 use crate::support::coffer;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::verbs::{failed, printed};
 
 /// 2026-11-20T20:31:12Z
 const AT: i64 = 1_795_206_672_000_000_000;

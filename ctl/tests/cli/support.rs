@@ -1,12 +1,9 @@
 //! Runs `coffer` and gives what it wrote; makes directories that go away.
 
 use std::io::Write;
-use std::path::Path;
-use std::path::PathBuf;
-use std::process::Command;
-use std::process::Stdio;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What a run ended with.
 #[derive(Debug, PartialEq, Eq)]

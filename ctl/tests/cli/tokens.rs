@@ -1,9 +1,7 @@
 //! Join tokens beside the standing ones, and the root, against the fake daemon.
 
-use crate::fake::Fake;
-use crate::fake::ROOT;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::fake::{Fake, ROOT};
+use crate::verbs::{failed, printed};
 
 #[test]
 fn a_new_token_is_shown_in_the_command_that_uses_it_or_alone() {

@@ -5,12 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use crate::fake::Fake;
-use crate::support::Run;
-use crate::support::Scratch;
-use crate::support::coffer;
-use crate::support::run;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::support::{Run, Scratch, coffer, run};
+use crate::verbs::{failed, printed};
 
 const CLASSES: [&str; 2] = ["secret", "config"];
 

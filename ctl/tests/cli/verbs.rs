@@ -3,11 +3,8 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::fake::Fake;
-use crate::fake::NODE;
-use crate::support::Run;
-use crate::support::Scratch;
-use crate::support::coffer;
+use crate::fake::{Fake, NODE};
+use crate::support::{Run, Scratch, coffer};
 
 pub(crate) fn printed(text: &str) -> Run {
     Run { code: Some(0), stdout: text.to_owned(), stderr: String::new() }
@@ -245,7 +242,7 @@ fn a_version_behind_the_name_goes_into_the_grant() {
     assert_eq!(fake.run(&create, b"").code, Some(0));
     let kept = fake.kept();
     let grants = &kept.services["web"].spec.as_ref().unwrap().grants;
-    let sent = |grant: &proto::spec::Grant| {
+    let sent = |grant: &coffer_proto::spec::Grant| {
         [&grant.name, &grant.target, &grant.version].map(String::clone)
     };
     let sent: Vec<_> = grants.iter().map(sent).collect();

@@ -4,8 +4,7 @@ use std::process::Stdio;
 
 use crate::fake::Fake;
 use crate::support::coffer;
-use crate::verbs::failed;
-use crate::verbs::printed;
+use crate::verbs::{failed, printed};
 
 #[test]
 fn a_volume_is_created_changed_listed_and_removed() {

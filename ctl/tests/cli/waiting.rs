@@ -1,10 +1,7 @@
 //! What is said while an answer does not come.
 
-use std::io::BufRead;
-use std::io::BufReader;
-use std::io::Write;
-use std::process::Command;
-use std::process::Stdio;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
 
 use crate::fake::Fake;
 use crate::support::coffer;

@@ -1,18 +1,12 @@
 //! Answers in the kernel's form: what `stat` tells, and extended attributes.
 
-use std::time::Duration;
-use std::time::SystemTime;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::FileAttr;
-use fuser::FileType;
-use fuser::INodeNo;
-use fuser::ReplyXattr;
+use fuser::{FileAttr, FileType, INodeNo, ReplyXattr};
 
 use super::BLOCK_BYTES;
 use crate::errno::errno;
-use crate::tree::Attributes;
-use crate::tree::Refusal;
+use crate::tree::{Attributes, Refusal};
 
 /// Answers an extended attribute by the kernel's two-step protocol: first the size, then the bytes.
 pub(super) fn answer_attribute(reply: ReplyXattr, size: u32, value: Result<Vec<u8>, Refusal>) {

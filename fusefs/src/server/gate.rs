@@ -6,29 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fuser::Request;
-use parking_lot::Mutex;
-use parking_lot::RwLock;
-use parking_lot::RwLockReadGuard;
-use parking_lot::RwLockWriteGuard;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::audit;
-use crate::audit::OpenOutcome;
-use crate::audit::OpenRecord;
-use crate::audit::Opens;
-use crate::audit::Recorded;
-use crate::namespace::Inside;
-use crate::namespace::program_of;
-use crate::nodeid::Ino;
-use crate::nodeid::ROOT;
+use crate::audit::{self, OpenOutcome, OpenRecord, Opens, Recorded};
+use crate::namespace::{Inside, program_of};
+use crate::nodeid::{Ino, ROOT};
 use crate::notice::Pending;
-use crate::server::returning::Returning;
-use crate::server::returning::Step;
-use crate::tree::Door;
-use crate::tree::Found;
-use crate::tree::Listing;
-use crate::tree::News;
-use crate::tree::Refusal;
-use crate::tree::Tree;
+use crate::server::returning::{Returning, Step};
+use crate::tree::{Door, Found, Listing, News, Refusal, Tree};
 
 /// Who sent a request.
 #[derive(Debug, Clone, Copy)]
@@ -223,11 +208,10 @@ fn record(door: Door, caller: Caller, outcome: OpenOutcome) -> OpenRecord {
 
 #[cfg(test)]
 mod tests {
-    use vault_memory::Guarded;
+    use coffer_memory::Guarded;
 
     use super::*;
-    use crate::name::FileName;
-    use crate::name::SubtreeId;
+    use crate::name::{FileName, SubtreeId};
     use crate::namespace::PidNamespace;
     use crate::nodeid::NodeIds;
     use crate::tree::File;

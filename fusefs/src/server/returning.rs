@@ -5,8 +5,7 @@
 //! lookup finds is held for that thread until its open, which began before the change and may get it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::nodeid::Ino;
 

@@ -3,35 +3,18 @@
 //! Each change names the nodes of which the kernel may hold something that is no longer true; telling
 //! it is the caller's business.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
-use super::Directory;
-use super::File;
-use super::Identity;
-use super::Leaf;
-use super::Listing;
-use super::NoSuchSubtree;
-use super::OLD_BYTES_MAX;
-use super::Place;
-use super::PublishError;
-use super::Revision;
-use super::SUBTREE_FILES_MAX;
-use super::Standing;
-use super::Subtree;
-use super::Tree;
-use super::in_pages;
 use super::listing::Entry;
-use crate::name::FileName;
-use crate::name::SubtreeId;
+use super::{
+    Directory, File, Identity, Leaf, Listing, NoSuchSubtree, OLD_BYTES_MAX, Place, PublishError,
+    Revision, SUBTREE_FILES_MAX, Standing, Subtree, Tree, in_pages,
+};
+use crate::name::{FileName, SubtreeId};
 use crate::namespace::Inside;
-use crate::nodeid::Domain;
-use crate::nodeid::Ino;
-use crate::nodeid::NodeIds;
-use crate::nodeid::ROOT;
+use crate::nodeid::{Domain, Ino, NodeIds, ROOT};
 
 /// What the kernel should forget after a change.
 #[derive(Debug, Default, PartialEq, Eq)]

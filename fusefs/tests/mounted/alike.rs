@@ -10,31 +10,18 @@
 //! - `..data` and `..events` can be opened and are not listed.
 
 use std::fs;
-use std::os::fd::AsFd as _;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 
 use proptest::prelude::*;
-use proptest::test_runner::Config;
-use proptest::test_runner::TestRunner;
-use rustix::fs::Access;
-use rustix::fs::Advice;
-use rustix::fs::AtFlags;
-use rustix::fs::Dir;
-use rustix::fs::FallocateFlags;
-use rustix::fs::FlockOperation;
-use rustix::fs::MemfdFlags;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::SeekFrom;
+use proptest::test_runner::{Config, TestRunner};
+use rustix::fs::{
+    Access, Advice, AtFlags, Dir, FallocateFlags, FlockOperation, MemfdFlags, Mode, OFlags,
+    SeekFrom,
+};
 use rustix::io::Errno;
-use rustix::mount::FsMountFlags;
-use rustix::mount::FsOpenFlags;
-use rustix::mount::MountAttrFlags;
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};
 
-use crate::Published;
-use crate::can_mount_as_host_root;
-use crate::file;
-use crate::path_in;
+use crate::{Published, can_mount_as_host_root, file, path_in};
 
 const NAMES: [&str; 13] = [
     "token",
@@ -279,7 +266,7 @@ fn list(tree: &OwnedFd) -> Result<Answer, Errno> {
 }
 
 /// The same files in a tmpfs, read-only.
-fn tmpfs(files: &[fusefs::File]) -> OwnedFd {
+fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
     rustix::mount::fsconfig_create(context.as_fd()).unwrap();
     let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID

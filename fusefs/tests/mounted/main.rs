@@ -10,33 +10,22 @@ mod separating;
 mod standing_in;
 mod waiting;
 
-use std::fs;
-use std::io;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::num::NonZeroUsize;
-use std::os::fd::AsRawFd as _;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use fusefs::Alone;
-use fusefs::File;
-use fusefs::FileName;
-use fusefs::FileSystem;
-use fusefs::OpenRecord;
-use fusefs::Opens;
-use fusefs::Options;
-use fusefs::PidNamespace;
-use fusefs::Recorded;
-use fusefs::SubtreeId;
+use coffer_fusefs::{
+    Alone, File, FileName, FileSystem, OpenRecord, Opens, Options, PidNamespace, Recorded,
+    SubtreeId,
+};
+use coffer_memory::Guarded;
 use parking_lot::Mutex;
 use rustix::io::Errno;
-use vault_memory::Guarded;
 
 /// Keeps every record, or loses them all.
 #[derive(Default)]
@@ -60,7 +49,7 @@ impl Opens for Recorder {
 
 /// Nothing, after saying why, if mounts cannot be made here.
 fn can_mount() -> bool {
-    fusefs::probe().inspect_err(|error| skip(&error.to_string())).is_ok()
+    coffer_fusefs::probe().inspect_err(|error| skip(&error.to_string())).is_ok()
 }
 
 /// As above, for what needs every user of the host: a user namespace maps only some of them, and

@@ -1,25 +1,14 @@
 //! What a task reads: content, attributes, versions while they change.
 
-use std::fs;
-use std::io::Read as _;
-use std::io::Seek as _;
-use std::io::SeekFrom;
-use std::os::unix::fs::FileExt as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::thread;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{fs, thread};
 
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::Published;
-use crate::can_mount;
-use crate::can_mount_as_host_root;
-use crate::errno;
-use crate::file;
+use crate::{Published, can_mount, can_mount_as_host_root, errno, file};
 
 fn names(path: impl AsRef<std::path::Path>) -> Vec<String> {
     let entries = fs::read_dir(path).unwrap();
@@ -281,7 +270,7 @@ fn files_in_directories_change_with_the_others_by_fuse_and_in_memory() {
     let files =
         |version: u64| names.map(|name| file(name, version, version.to_string().as_bytes()));
     let published = Published::with(files(1).into());
-    let in_memory = fusefs::ram::RamFiles::publish(&files(1)).unwrap();
+    let in_memory = coffer_fusefs::ram::RamFiles::publish(&files(1)).unwrap();
     let trees = [&published.tree, &in_memory.tree().unwrap()];
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let sets = trees.map(|tree| rustix::fs::openat(tree, "..data", flags, Mode::empty()).unwrap());

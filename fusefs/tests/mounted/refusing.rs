@@ -3,32 +3,13 @@
 use std::fs;
 use std::sync::Arc;
 
-use fusefs::FileSystem;
-use fusefs::OpenOutcome;
-use fusefs::OpenRecord;
-use fusefs::Opens;
-use fusefs::PidNamespace;
-use fusefs::PublishError;
-use fusefs::Recorded;
-use rustix::fs::AtFlags;
-use rustix::fs::FileType;
-use rustix::fs::Gid;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::Timespec;
-use rustix::fs::Timestamps;
-use rustix::fs::Uid;
-use rustix::fs::XattrFlags;
+use coffer_fusefs::{
+    FileSystem, OpenOutcome, OpenRecord, Opens, PidNamespace, PublishError, Recorded,
+};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use crate::Published;
-use crate::Recorder;
-use crate::can_mount;
-use crate::errno;
-use crate::file;
-use crate::fresh_id;
-use crate::path_in;
-use crate::started;
+use crate::{Published, Recorder, can_mount, errno, file, fresh_id, path_in, started};
 
 // Cases 63, D49.
 #[test]

@@ -1,42 +1,25 @@
 //! Walls: between tasks, against processes outside, against made-up file handles, and towards the
 //! host's own mounts.
 
-use std::fs;
-use std::io::Read as _;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
-use std::process::Child;
-use std::process::Command;
-use std::process::Stdio;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::Duration;
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use fusefs::Alone;
-use fusefs::OpenOutcome;
-use fusefs::PidNamespace;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
+use coffer_fusefs::{Alone, OpenOutcome, PidNamespace};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::MountPropagationFlags;
-use rustix::mount::MoveMountFlags;
+use rustix::mount::{MountPropagationFlags, MoveMountFlags};
 use rustix::thread::UnshareFlags;
 
-use crate::Published;
-use crate::Recorder;
-use crate::can_mount;
-use crate::can_mount_as_host_root;
-use crate::errno;
-use crate::file;
-use crate::fresh_id;
-use crate::path_in;
-use crate::skip;
-use crate::soon;
-use crate::started_for;
+use crate::{
+    Published, Recorder, can_mount, can_mount_as_host_root, errno, file, fresh_id, path_in, skip,
+    soon, started_for,
+};
 
 /// A process that is the first of its own PID namespace, alive until this is dropped.
 struct Namespace {

@@ -1,23 +1,14 @@
 //! The files in memory that stand in for FUSE.
 
-use std::fs;
-use std::os::unix::fs::FileExt as _;
-use std::os::unix::fs::MetadataExt as _;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering;
-use std::thread;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::{fs, thread};
 
-use fusefs::ram::RamFiles;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::StatVfsMountFlags;
+use coffer_fusefs::ram::RamFiles;
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::io::Errno;
 
-use crate::can_mount;
-use crate::can_mount_as_host_root;
-use crate::file;
-use crate::path_in;
+use crate::{can_mount, can_mount_as_host_root, file, path_in};
 
 // Case D28.
 #[test]

@@ -5,18 +5,11 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::thread;
 
-use rustix::event::PollFd;
-use rustix::event::PollFlags;
-use rustix::event::Timespec;
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
 use rustix::io::Errno;
 
-use crate::Published;
-use crate::can_mount;
-use crate::can_mount_as_host_root;
-use crate::errno;
-use crate::file;
-use crate::path_in;
+use crate::{Published, can_mount, can_mount_as_host_root, errno, file, path_in};
 
 /// Whether there is something to read within so many milliseconds.
 fn has_news(events: &File, ms: u32) -> bool {
@@ -81,7 +74,7 @@ fn files_in_memory_change_by_a_rename_that_watchers_see() {
         return;
     }
     let both = |version| vec![file("cert", version, b"c"), file("key", version, b"k")];
-    let files = fusefs::ram::RamFiles::publish(&both(1)).unwrap();
+    let files = coffer_fusefs::ram::RamFiles::publish(&both(1)).unwrap();
     let tree = files.tree().unwrap();
     let watcher = inotify::init(inotify::CreateFlags::CLOEXEC).unwrap();
     let wanted = inotify::WatchFlags::MOVED_TO;

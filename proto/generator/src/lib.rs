@@ -2,7 +2,7 @@
 //! a compiler for them. After a change of one:
 //!
 //! ```text
-//! COFFER_WRITE_PROTO=1 cargo test -p proto-generator
+//! COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator
 //! ```
 
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests {
                 [made, &known].map(|folder| fs::read_to_string(folder.join(&name)).unwrap());
             assert!(
                 made == known,
-                "{name} is old: COFFER_WRITE_PROTO=1 cargo test -p proto-generator"
+                "{name} is old: COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator"
             );
         }
     }

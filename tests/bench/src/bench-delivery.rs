@@ -13,14 +13,11 @@ use bench::reader::{self, CHANGING, SIZES, Seen, now_ns};
 use bench::wire::Wire;
 use bench::{Failure, told};
 use clap::Parser;
-use proto::spec::{Grant, ServiceSpec};
-use proto::v1::secrets_client::SecretsClient;
-use proto::v1::services_client::ServicesClient;
-use proto::v1::swarm_client::SwarmClient;
-use proto::v1::{
-    CreateServiceRequest, CreateValuesRequest, InspectSwarmRequest, JoinTokensRequest, NewValue,
-    NewVersion, RotateValuesRequest, ValueSpec,
-};
+use coffer_proto::spec::{Grant, ServiceSpec};
+use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::v1::swarm_client::SwarmClient;
+use coffer_proto::v1::{CreateServiceRequest, CreateValuesRequest, InspectSwarmRequest, JoinTokensRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -84,22 +81,22 @@ fn row(table: &mut Table, what: &str, mut latencies: Latencies) {
 /// A thousand subtrees, each with a mount.
 fn mounts(table: &mut Table) -> Result<(), Failure> {
     struct Nobody;
-    impl fusefs::Opens for Nobody {
-        fn opened(&self, _: fusefs::OpenRecord) -> fusefs::Recorded {
-            fusefs::Recorded::Kept
+    impl coffer_fusefs::Opens for Nobody {
+        fn opened(&self, _: coffer_fusefs::OpenRecord) -> coffer_fusefs::Recorded {
+            coffer_fusefs::Recorded::Kept
         }
     }
     let threads = std::num::NonZeroUsize::MIN;
-    let options = fusefs::Options { key: [7; 16], threads, opens: Arc::new(Nobody), alone: None };
-    let system = fusefs::FileSystem::start(options)?;
-    let content = Arc::new(vault_memory::Guarded::filled(64, |room| room.fill(1))?);
+    let options = coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(Nobody), alone: None };
+    let system = coffer_fusefs::FileSystem::start(options)?;
+    let content = Arc::new(coffer_memory::Guarded::filled(64, |room| room.fill(1))?);
     let (before, kernel) = (own_memory(), kernel_memory());
     let (mut latencies, mut mounts, start) = (Latencies::default(), Vec::new(), Instant::now());
     for number in 0..1_000_u64 {
         let one = Instant::now();
-        let id = fusefs::SubtreeId::from_random((number + 1).to_le_bytes());
-        let file = fusefs::File {
-            name: fusefs::FileName::parse("token")?,
+        let id = coffer_fusefs::SubtreeId::from_random((number + 1).to_le_bytes());
+        let file = coffer_fusefs::File {
+            name: coffer_fusefs::FileName::parse("token")?,
             uid: 0,
             gid: 0,
             mode: 0o444,

@@ -12,8 +12,8 @@ use bench::figures::{Latencies, Table};
 use bench::machine::Meter;
 use bench::wire::Wire;
 use clap::Parser;
-use proto::v1::ListValuesRequest;
-use proto::v1::secrets_client::SecretsClient;
+use coffer_proto::v1::ListValuesRequest;
+use coffer_proto::v1::secrets_client::SecretsClient;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -14,9 +14,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use coffer_tests::disk::chance::Chance;
+
 use mutate::mutant;
 use targets::{ALL, Hostile};
-use tests::disk::chance::Chance;
 
 fn main() -> ExitCode {
     // Asked by tools that list tests.
@@ -79,7 +80,7 @@ fn fuzz(
 
 /// The files of a target's folder, and the golden vectors.
 fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
-    let here = tests::binaries::source_tree().join("tests/fuzz");
+    let here = coffer_tests::binaries::source_tree().join("tests/fuzz");
     let folder = here.join("corpus").join(name);
     let mut paths: Vec<_> = fs::read_dir(&folder)
         .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))

@@ -1,6 +1,6 @@
 //! Mutants of known inputs, by chance that can be had again.
 
-use tests::disk::chance::Chance;
+use coffer_tests::disk::chance::Chance;
 
 /// Values that lengths and counts break at.
 const TURNING_POINTS: [u32; 8] = [0, 1, 15, 16, 0x7fff_ffff, 0x8000_0000, 0xffff_fffe, u32::MAX];

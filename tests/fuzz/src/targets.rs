@@ -4,33 +4,33 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pki::access_token::AccessToken;
-use pki::csr::{self, CSR_BYTES_MAX};
-use pki::external::{self, Wanted};
-use pki::identity::{Claim, Role};
-use pki::import::{Import, import};
-use pki::jwt::{Expected, Jwt, KeySet, discovered};
-use pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
-use pki::pem::{encode_url, pem_to_der};
-use pki::token::JoinToken;
-use pki::validity::Validity;
-use prost::Message;
-use proto::swarmkit::{
+use coffer_core::access::{JwtLogin, Network, PolicyFile};
+use coffer_core::assignment::Facts;
+use coffer_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::name::{SecretName, ServiceName, Target};
+use coffer_core::template::{Asked, Effort, Subject, Template};
+use coffer_core::time::Timestamp;
+use coffer_daemon::storage::diskkey::DiskKey;
+use coffer_daemon::storage::keyring::Keyring;
+use coffer_daemon::storage::log::{self, LogKey, Options};
+use coffer_daemon::storage::node::Membership;
+use coffer_daemon::storage::snapshot::read_records;
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::csr::{self, CSR_BYTES_MAX};
+use coffer_pki::external::{self, Wanted};
+use coffer_pki::identity::{Claim, Role};
+use coffer_pki::import::{Import, import};
+use coffer_pki::jwt::{Expected, Jwt, KeySet, discovered};
+use coffer_pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
+use coffer_pki::pem::{encode_url, pem_to_der};
+use coffer_pki::token::JoinToken;
+use coffer_pki::validity::Validity;
+use coffer_proto::swarmkit::{
     GetRootCaCertificateRequest, IssueNodeCertificateRequest, NodeCertificateStatusRequest,
 };
-use tests::disk::{FaultyDisk, Image};
-use vault::storage::diskkey::DiskKey;
-use vault::storage::keyring::Keyring;
-use vault::storage::log::{self, LogKey, Options};
-use vault::storage::node::Membership;
-use vault::storage::snapshot::read_records;
-use vault_core::access::{JwtLogin, Network, PolicyFile};
-use vault_core::assignment::Facts;
-use vault_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
-use vault_core::labels::Labels;
-use vault_core::name::{SecretName, ServiceName, Target};
-use vault_core::template::{Asked, Effort, Subject, Template};
-use vault_core::time::Timestamp;
+use coffer_tests::disk::{FaultyDisk, Image};
+use prost::Message;
 
 /// A function that takes hostile bytes.
 pub type Hostile = fn(&[u8]);
@@ -65,12 +65,12 @@ const OPTIONS: Options =
 
 /// A record of the audit, and a checkpoint: without the key nobody makes one.
 pub fn audit(data: &[u8]) {
-    if let Some(record) = vault::audit::Record::decode(1, data) {
+    if let Some(record) = coffer_daemon::audit::Record::decode(1, data) {
         assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
     }
     let (line, key) =
-        (String::from_utf8_lossy(data), vault_core::seal::Plaintext::new(vec![7; 32]));
-    assert!(vault_core::audit::Checkpoint::parse(&line, &key).is_err());
+        (String::from_utf8_lossy(data), coffer_core::seal::Plaintext::new(vec![7; 32]));
+    assert!(coffer_core::audit::Checkpoint::parse(&line, &key).is_err());
 }
 
 /// A log: the first 32 KiB are one segment, what follows is the next.
@@ -208,7 +208,7 @@ pub fn root(data: &[u8]) {
     let current_pem = include_str!("../../../pki/vectors/root-openssl-2.pem");
     let wanted =
         Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
-    if import(&wanted, &vault::os::entropy::source()).is_ok() {
+    if import(&wanted, &coffer_daemon::os::entropy::source()).is_ok() {
         assert_eq!(pem_to_der(text).map(|all| all.len()), Ok(1));
     }
 }
@@ -216,7 +216,7 @@ pub fn root(data: &[u8]) {
 /// What a stranger sends to log in, and the line that somebody is given for it. The signatures are of another message.
 pub fn login(data: &[u8]) {
     let armored = certificate_pem(data).replace("CERTIFICATE", "SSH SIGNATURE");
-    assert!(pki::ssh::verify(&armored, SSH_NAMESPACE, b"never signed").is_err());
+    assert!(coffer_pki::ssh::verify(&armored, SSH_NAMESPACE, b"never signed").is_err());
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(line) = LoginLine::parse(text) {
         assert_eq!(line.to_text().as_str(), text);

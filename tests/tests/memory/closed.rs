@@ -6,9 +6,9 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use coffer_tests::node::{clean, has_user_namespaces, is_root};
+use coffer_tests::{Daemon, Node, Run, binaries, skipped, wait_until};
 use rustix::process::Signal;
-use tests::node::{clean, has_user_namespaces, is_root};
-use tests::{Daemon, Node, Run, binaries, skipped, wait_until};
 
 /// A user without rights, who need not have a name.
 const SOMEBODY: u32 = 61_238;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use tests::trace::regions;
-use tests::{KeyFiles, Node, Trace, skipped, wait_until, wait_until_none};
+use coffer_tests::trace::regions;
+use coffer_tests::{KeyFiles, Node, Trace, skipped, wait_until, wait_until_none};
 
 use super::scan::{open_to_us, places};
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::hint::black_box;
 
-use tests::scratch::random_number;
-use tests::trace::{Place, may_read_memory_of};
-use tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
+use coffer_tests::scratch::random_number;
+use coffer_tests::trace::{Place, may_read_memory_of};
+use coffer_tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
 
 /// A short password, a page and a bit, and nearly the most.
 const SIZES: [usize; 3] = [40, 5_000, 500_000];
@@ -194,7 +194,7 @@ fn the_search_finds_any_piece_in_any_form() {
         assert!(seen.iter().any(|place| place.region.contains("heap") || !place.is_guarded));
         let guarded = Trace::new();
         let length = value.len();
-        let pages = vault_memory::Guarded::filled(length, |bytes| {
+        let pages = coffer_memory::Guarded::filled(length, |bytes| {
             bytes.copy_from_slice(&guarded.value(length));
         });
         let pages = pages.unwrap();

@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use coffer_daemon::runner::{
+    LaunchError, LaunchSpec, RunningTask, TaskExit, TaskOutput, TaskUser, launch,
+};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags};
 use tokio::io::AsyncReadExt;
-
-use vault::runner::{LaunchError, LaunchSpec, RunningTask, TaskExit, TaskOutput, TaskUser, launch};
 
 pub(crate) type Case = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
@@ -69,8 +70,8 @@ pub(crate) const REFUSED: &str = "umount /run/secrets: 22\numount /run: 22\n\
 /// Takes all power that a user can give itself, in namespaces of its own, and tries to lift the
 /// mounts.
 pub(crate) fn attack(more: &[String]) -> ExitCode {
-    vault_memory::sys::unshare_user().unwrap();
-    vault_memory::sys::unshare_mounts().unwrap();
+    coffer_memory::sys::unshare_user().unwrap();
+    coffer_memory::sys::unshare_mounts().unwrap();
     let told = |answer: Result<(), Errno>| answer.map_or_else(|errno| errno.raw_os_error(), |()| 0);
     let usual = ["/run/secrets", "/run", "/proc", "/tmp"];
     let unmount = |path: &str| {
@@ -96,7 +97,7 @@ pub(crate) fn spec(user: TaskUser, command: &[&str]) -> LaunchSpec {
         hide: Vec::new(),
         test: Vec::new(),
         variables: Vec::new(),
-        confinement: vault::runner::Confinement::default(),
+        confinement: coffer_daemon::runner::Confinement::default(),
     }
 }
 

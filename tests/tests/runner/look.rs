@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use tests::wait::PATIENCE;
+use coffer_tests::wait::PATIENCE;
 
 /// Waits for something that other processes bring about.
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {

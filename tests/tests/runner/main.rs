@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let first = arguments.first().map(String::as_str);
     match first {
-        Some("launch") => vault::runner::launch::main(),
+        Some("launch") => coffer_daemon::runner::launch::main(),
         Some("daemon-to-kill") => fixture::daemon_to_kill(&arguments[1]),
         Some("inside-user-namespace") => run(&[rootless::CASES], ""),
         Some("attack") => fixture::attack(&arguments[1..]),
@@ -34,7 +34,7 @@ fn main() -> ExitCode {
         // Asked by tools that list tests.
         Some("--list") => ExitCode::SUCCESS,
         _ if !rustix::process::geteuid().is_root() => {
-            tests::skipped("needs root");
+            coffer_tests::skipped("needs root");
             println!("\ntest result: ok. 0 passed; 0 failed; all need root\n");
             ExitCode::SUCCESS
         }

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::process::Command;
 
+use coffer_daemon::runner::{LaunchSpec, TaskExit, launch};
 use tokio::io::AsyncReadExt;
-use vault::runner::{LaunchSpec, TaskExit, launch};
 
 use crate::cases::cases;
 use crate::fixture::{
@@ -105,7 +105,7 @@ async fn secrets_cannot_be_taken_away_or_written() {
 
 async fn setting_up_asks_nothing_of_the_secrets() {
     let Some((mount, device)) = silent_mount() else {
-        tests::skipped("there is no /dev/fuse");
+        coffer_tests::skipped("there is no /dev/fuse");
         return;
     };
     let prepared = launch(&shell(DYNAMIC, "exit 9"), mount).await.unwrap();
@@ -208,8 +208,8 @@ async fn hidden_directories_are_empty() {
 }
 
 async fn no_mount_reaches_the_host() {
-    let before = tests::processes::mounts();
+    let before = coffer_tests::processes::mounts();
     let task = start(&spec(DYNAMIC, &["sleep", "1000"])).await.unwrap();
-    assert_eq!(tests::processes::mounts(), before);
+    assert_eq!(coffer_tests::processes::mounts(), before);
     drop(task);
 }

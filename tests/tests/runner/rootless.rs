@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use coffer_daemon::runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
+
 use crate::cases::cases;
 use crate::fixture::{
     Case, DYNAMIC, REFUSED, ROOT, SECRET, mark, program, said, secrets, seen, shell, spec, start,
 };
 use crate::look::{children, descriptors, field, kill, parent_of, processes_with, until};
-use vault::runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
 
 const USER: TaskUser = TaskUser::Rootless;
 

@@ -5,8 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use coffer_daemon::runner::{LaunchError, LaunchSpec, Probed, StopError, TaskExit, launch};
 use tokio::io::AsyncReadExt;
-use vault::runner::{LaunchError, LaunchSpec, Probed, StopError, TaskExit, launch};
 
 use crate::cases::cases;
 use crate::fixture::{Case, DYNAMIC, ROOT, mark, program, said, secrets, seen, shell, spec, start};
@@ -53,7 +53,9 @@ async fn grandchildren_end_with_the_command() {
     assert!(processes_with(&mark).is_empty());
 }
 
-async fn ready(script: &str) -> (vault::runner::RunningTask, vault::runner::TaskOutput) {
+async fn ready(
+    script: &str,
+) -> (coffer_daemon::runner::RunningTask, coffer_daemon::runner::TaskOutput) {
     let mut task = start(&shell(DYNAMIC, script)).await.unwrap();
     let mut output = task.take_output().unwrap();
     let mut line = [0; 6];
@@ -206,9 +208,9 @@ async fn rootless_daemons_have_their_own_tests() {
     let as_somebody = |command: &mut Command| {
         command.uid(SOMEBODY).gid(SOMEBODY);
     };
-    if !tests::node::has_user_namespaces(as_somebody) {
+    if !coffer_tests::node::has_user_namespaces(as_somebody) {
         let reason = "user namespaces are not allowed for users";
-        return tests::skipped(reason);
+        return coffer_tests::skipped(reason);
     }
     let somebody = SOMEBODY.to_string();
     let namespaces: &[&str] = &["unshare", "--user", "--map-root-user", "--mount"];

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::request::RequestId;
+use coffer_core::seal::Plaintext;
+use coffer_core::versioned::{Class, VersionLimit};
+use coffer_daemon::manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
-use vault::manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::request::RequestId;
-use vault_core::seal::Plaintext;
-use vault_core::versioned::{Class, VersionLimit};
 
 use crate::history::{Answer, Call, What};
 use crate::stage::{below, lock, once_in, stage};
@@ -112,7 +112,8 @@ impl Client {
             calls.push(self.call(key, stage().moment(), What::Write { value, answer: None }));
             calls.len() - 1
         };
-        let id = || [fate::number().to_le_bytes(), fate::number().to_le_bytes()].concat();
+        let id =
+            || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
         let request = once_in(2).then(|| RequestId(id().try_into().expect("twice eight")));
         let answer = if request.is_some() && once_in(2) {
             self.rotate_twice(key, value, request).await

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use vault::manager::{Locked, RequestContext, RootWanted};
-use vault::node::port::Addresses;
-use vault::node::{Daemon, NodeChange};
-use vault_core::id::NodeId;
-use vault_core::node::{Availability, Role};
-use vault_core::settings::SettingsChange;
+use coffer_core::id::NodeId;
+use coffer_core::node::{Availability, Role};
+use coffer_core::settings::SettingsChange;
+use coffer_daemon::manager::{Locked, RequestContext, RootWanted};
+use coffer_daemon::node::port::Addresses;
+use coffer_daemon::node::{Daemon, NodeChange};
 
 use crate::clients;
 use crate::node::chain;

@@ -5,13 +5,13 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use tests::disk::FaultyDisk;
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use vault::manager::CLUSTER;
-use vault::os::state_dir::HomeError;
-use vault::storage::folder::{Folder, StoredFile};
-use vault::storage::home::Home;
+use coffer_daemon::manager::CLUSTER;
+use coffer_daemon::os::state_dir::HomeError;
+use coffer_daemon::storage::folder::{Folder, StoredFile};
+use coffer_daemon::storage::home::Home;
+use coffer_tests::disk::FaultyDisk;
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::power::Outage;
 use zeroize::Zeroizing;
 
 use crate::stage::{digest_of, lock, pick, stage};
@@ -47,7 +47,7 @@ impl Disk {
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let (outage, folders) = (self.outage(), lock(&self.folders));
         let (image, kept) = if keeps_any {
-            (outage.any_image(&mut Chance::new(fate::number() | 1)), pick(&folders))
+            (outage.any_image(&mut Chance::new(coffer_fate::number() | 1)), pick(&folders))
         } else {
             (outage.image(&[]), folders.first().cloned())
         };

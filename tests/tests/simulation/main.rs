@@ -2,8 +2,8 @@
 //! decides the faults and the operator's commands, so the same seed gives the same run. The
 //! daemons' code is the real one, including TLS.
 //!
-//! `COFFER_SIM_SEED=17 cargo test -p tests --test simulation one_seed -- --nocapture`
-//! `COFFER_SIM_SEEDS=500 cargo test -p tests --test simulation many_seeds -- --nocapture`
+//! `COFFER_SIM_SEED=17 cargo test -p coffer-tests --test simulation one_seed -- --nocapture`
+//! `COFFER_SIM_SEEDS=500 cargo test -p coffer-tests --test simulation many_seeds -- --nocapture`
 //!
 //! Every seed runs in a process of its own: libraries count things in globals.
 

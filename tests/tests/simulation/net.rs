@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use coffer_daemon::os::simulation::{Later, Listener, Simulation, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use turmoil::net::{TcpListener, TcpStream};
-use vault::os::simulation::{Later, Listener, Simulation, Stream};
 
 use crate::stage::{NODES_MAX, below, now_ms, once_in, stage};
 
@@ -108,7 +108,7 @@ impl Simulation for Simulated {
     }
 
     fn steady(&self) -> Duration {
-        Duration::from_nanos(fate::now())
+        Duration::from_nanos(coffer_fate::now())
     }
 
     fn flush_takes(&self) -> Duration {
@@ -189,7 +189,7 @@ impl Subscriber for Watcher {
         event.record(&mut said);
         stage().tell(&format!(
             "{:>9} {} {}{}",
-            fate::now() / 1_000,
+            coffer_fate::now() / 1_000,
             stage().current().unwrap_or(NODES_MAX),
             event.metadata().level(),
             said.text

@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use vault_core::id::NodeId;
-use vault_core::node::Role;
-use vault_core::state::State;
+use coffer_core::id::NodeId;
+use coffer_core::node::Role;
+use coffer_core::state::State;
 
 use crate::commands::Shell;
 use crate::stage::{MANAGERS_MAX, Request, below, lock, now_ms, once_in, pick, stage};

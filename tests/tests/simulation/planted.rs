@@ -39,7 +39,7 @@ const AT_LEISURE: [Found; 8] = [
 fn the_simulation_finds_bugs() {
     if !cfg!(debug_assertions) {
         let reason = "needs planted bugs, which an optimized program does not have";
-        return tests::skipped(reason);
+        return coffer_tests::skipped(reason);
     }
     let at_leisure = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &AT_LEISURE);
     let mut found_by = 0;

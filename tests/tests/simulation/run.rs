@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use coffer_core::command::Action;
+use coffer_core::seal::Epoch;
 use turmoil::{Builder, Sim};
-use vault_core::command::Action;
-use vault_core::seal::Epoch;
 
 use crate::clients::{self, KEYS};
 use crate::history::{self, Call};
@@ -64,7 +64,9 @@ impl World<'_> {
 
     /// Time goes on by one step.
     fn step(&mut self) {
-        fate::set_now(u64::try_from(self.sim.elapsed().as_nanos()).expect("no run takes so long"));
+        coffer_fate::set_now(
+            u64::try_from(self.sim.elapsed().as_nanos()).expect("no run takes so long"),
+        );
         self.sim.step().expect("no node's software fails");
         voters::observe();
         self.operator.step();
@@ -158,7 +160,7 @@ fn invariant_history_is_one_machines(calls: &[Call]) {
 /// Turns the bug on that the environment names: in a program that has them.
 #[cfg(debug_assertions)]
 fn plant() {
-    use vault_core::planted::{Bug, plant};
+    use coffer_core::planted::{Bug, plant};
     let Ok(name) = std::env::var("COFFER_PLANTED") else { return };
     plant(Bug::parse(&name).expect("COFFER_PLANTED names a bug"));
 }
@@ -234,7 +236,7 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
 
 /// Runs a seed on this thread, which must be new.
 pub fn run(seed: u64) -> Ended {
-    fate::decide(seed);
+    coffer_fate::decide(seed);
     #[cfg(debug_assertions)]
     plant();
     let managers = usize::try_from(seed % MANAGERS_MAX as u64).expect("it is small") + 1;
@@ -242,8 +244,8 @@ pub fn run(seed: u64) -> Ended {
     stage().set_count(NODES_MAX.min(managers + 2));
     let is_told = std::env::var_os("COFFER_SIM_TELL").is_some();
     tracing::subscriber::set_global_default(Watcher { is_told }).expect("nobody else listens");
-    vault::os::simulation::simulate(Box::new(Simulated));
-    vault::storage::home::simulate(disk::home);
+    coffer_daemon::os::simulation::simulate(Box::new(Simulated));
+    coffer_daemon::storage::home::simulate(disk::home);
     report_panics();
     let mut world = World::new(seed);
     live_through(&mut world, managers);

@@ -72,7 +72,9 @@ fn number(variable: &str) -> Option<u64> {
 
 /// How to see one seed again.
 fn again(seed: u64) -> String {
-    format!("COFFER_SIM_SEED={seed} cargo test -p tests --test simulation one_seed -- --nocapture")
+    format!(
+        "COFFER_SIM_SEED={seed} cargo test -p coffer-tests --test simulation one_seed -- --nocapture"
+    )
 }
 
 /// Runs a seed in a process of its own, with a planted bug if one is named. Gives its line, or all that it said if it

@@ -4,11 +4,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pki::leaf;
-use vault::node::Daemon;
-use vault::raft::Standing;
-use vault_core::node::{Node, NodeStatus, Role};
-use vault_core::state::State;
+use coffer_core::node::{Node, NodeStatus, Role};
+use coffer_core::state::State;
+use coffer_daemon::node::Daemon;
+use coffer_daemon::raft::Standing;
+use coffer_pki::leaf;
 
 use crate::commands::{Shell, label};
 use crate::run::World;

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use coffer_core::id::NodeId;
+use coffer_daemon::manager::Manager;
+use coffer_daemon::node::Daemon;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
-use vault::manager::Manager;
-use vault::node::Daemon;
-use vault_core::id::NodeId;
 
 use crate::disk::Disk;
 use crate::history::Call;
@@ -134,7 +134,7 @@ impl Stage {
     pub fn enter(&self, node: Option<usize>) {
         self.current.store(node.unwrap_or(NOBODY), Ordering::Relaxed);
         let off = node.map_or(0, |node| self.spots[node].off.load(Ordering::Relaxed));
-        fate::set_off(off);
+        coffer_fate::set_off(off);
     }
 
     /// Sets the number of machines.
@@ -172,7 +172,7 @@ impl Stage {
     pub fn note(&self, what: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
-            fate::now() / 1_000,
+            coffer_fate::now() / 1_000,
             self.current().map_or_else(|| "-".to_owned(), |node| node.to_string()),
             what()
         );
@@ -203,7 +203,7 @@ impl Stage {
 
     /// Counts a dial. If a node redials without pausing, records a violation and returns `false`.
     pub fn may_dial(&self, addr: SocketAddr) -> bool {
-        let second = fate::now() / 1_000_000_000;
+        let second = coffer_fate::now() / 1_000_000_000;
         let mut dials = lock(&self.dials);
         if dials.0 != second {
             *dials = (second, BTreeMap::new());
@@ -257,25 +257,25 @@ impl Stage {
 
 /// Returns a random number below a bound.
 pub fn below(bound: u64) -> u64 {
-    fate::number() % bound
+    coffer_fate::number() % bound
 }
 
 /// Returns any one of the items.
 pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
-    let at = fate::number().checked_rem(items.len() as u64)?;
+    let at = coffer_fate::number().checked_rem(items.len() as u64)?;
     Some(items[usize::try_from(at).expect("it is small")].clone())
 }
 
 /// Returns the items in a random order.
 pub fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
-    items.sort_by_cached_key(|_| fate::number());
+    items.sort_by_cached_key(|_| coffer_fate::number());
     items
 }
 
 /// Returns the simulated time in milliseconds.
 pub fn now_ms() -> u64 {
-    fate::now() / 1_000_000
+    coffer_fate::now() / 1_000_000
 }
 
 /// Returns `true` with a probability of one in the given number.

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use coffer_daemon::node::Daemon;
 use tokio::task::JoinHandle;
-use vault::node::Daemon;
 
 use crate::stage::{lock, now_ms, stage};
 

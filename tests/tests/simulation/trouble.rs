@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use coffer_tests::disk::{Call, Failure};
 use rustix::io::Errno;
-use tests::disk::{Call, Failure};
 
 use crate::disk::Disk;
 use crate::node::host;

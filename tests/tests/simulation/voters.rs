@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vault::raft::{MemberStatus, Standing};
+use coffer_daemon::raft::{MemberStatus, Standing};
 
 use crate::stage::{NODES_MAX, lock, stage};
 

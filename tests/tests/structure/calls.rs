@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vault_core::access::CALLS;
+use coffer_core::access::CALLS;
 
 use crate::tree::read;
 

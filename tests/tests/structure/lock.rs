@@ -49,7 +49,7 @@ const TWICE: &[(&str, &str)] = &[
 
 /// Packages of ours that are in the product, and where their manifests are.
 const PRODUCT: &[(&str, &str)] = &[
-    ("base2histogram", "vault/histogram"),
+    ("base2histogram", "vault/patches/base2histogram"),
     ("ctl", "ctl"),
     ("fusefs", "fusefs"),
     ("pki", "pki"),

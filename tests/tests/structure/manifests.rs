@@ -8,11 +8,11 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("proto/generator", &[]),
     ("pki", &[]),
     ("vault/core", &["pki"]),
-    ("vault/histogram", &[]),
+    ("vault/patches/base2histogram", &[]),
     ("vault/memory", &[]),
     ("fusefs", &["vault-core", "vault-memory"]),
     ("vault/service-spec", &["proto", "vault-core"]),
-    ("vault/docker-api", &["proto", "pki", "vault-core", "service-spec"]),
+    ("vault/compat/docker", &["proto", "pki", "vault-core", "service-spec"]),
     (
         "vault",
         &["proto", "pki", "docker-api", "service-spec", "vault-core", "vault-memory", "fusefs"],

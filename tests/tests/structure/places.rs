@@ -4,7 +4,7 @@ use crate::tree::{FOLDERS, File, assert_none, has_word, rust_files};
 
 /// Where messages of the wire become checked types, and back. Nothing else names them.
 const EDGES: &[&str] = &[
-    "vault/docker-api/",
+    "vault/compat/docker/",
     "vault/service-spec/",
     "proto/",
     "vault/src/api.rs",
@@ -109,7 +109,7 @@ fn imports_of_the_daemon_go_down() {
 
 #[test]
 fn every_folder_at_the_top_is_known() {
-    let entries = std::fs::read_dir(tests::binaries::source_tree()).unwrap().flatten();
+    let entries = std::fs::read_dir(coffer_tests::binaries::source_tree()).unwrap().flatten();
     let folders = entries.filter(|entry| entry.path().is_dir());
     let names = folders.map(|entry| entry.file_name().to_string_lossy().into_owned());
     let unknown = names.filter(|name| !FOLDERS.contains(&name.as_str()));

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tests::binaries::source_tree;
+use coffer_tests::binaries::source_tree;
 
 /// Folders at the top, no others: code has its place in one of them.
 pub(crate) const FOLDERS: &[&str] = &[

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tests::warnings::{ALERTS, FINDINGS, WARNINGS};
+use coffer_tests::warnings::{ALERTS, FINDINGS, WARNINGS};
 
 use crate::tree::{assert_none, read, rust_files};
 

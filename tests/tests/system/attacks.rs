@@ -21,9 +21,9 @@ mod snapshots;
 mod strangers;
 mod tokens;
 
+use coffer_tests::cluster::{id, listed, voters};
+use coffer_tests::{Daemon, Node, wait_until};
 use prost::Message;
-use tests::cluster::{id, listed, voters};
-use tests::{Daemon, Node, wait_until};
 
 /// A term that no election of a test comes near.
 const FAR_TERM: u64 = 1_000_000;

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::process::CommandExt;
 
-use tests::node::is_root;
-use tests::{Node, Run, binaries, skipped};
+use coffer_tests::node::is_root;
+use coffer_tests::{Node, Run, binaries, skipped};
 
 /// A user without rights, who need not have a name.
 const SOMEBODY: u32 = 61_237;

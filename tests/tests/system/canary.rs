@@ -4,14 +4,14 @@
 mod later;
 mod search;
 
-use std::fs;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::{fs, thread};
+
+use coffer_tests::processes::with_argument;
+use coffer_tests::{Daemon, Node, Scratch, wait_until};
 
 use search::Marker;
-use tests::processes::with_argument;
-use tests::{Daemon, Node, Scratch, wait_until};
 
 // Case 57.
 #[test]

@@ -7,7 +7,7 @@ mod lengths;
 use std::fs;
 use std::path::PathBuf;
 
-use tests::Node;
+use coffer_tests::Node;
 
 /// A refusal names the file and where in it.
 #[track_caller]

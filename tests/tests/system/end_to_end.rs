@@ -27,9 +27,9 @@ use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
+use coffer_tests::{Daemon, Node, Run, wait_until};
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::{Daemon, Node, Run, wait_until};
 
 const ID_CHARS: usize = 25;
 /// A user and a group that no host has.
@@ -114,7 +114,7 @@ fn removing_the_service_and_the_secrets(node: &Node) {
     assert_eq!(node.coffer(&["service", "rm", "web"]).word(), "web");
     node.coffer(&["service", "ps", "web"]).refused_by_daemon("service web not found");
     let name = node.scratch().name();
-    let sleeps = || tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
+    let sleeps = || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
     wait_until("the task is gone", || sleeps().is_empty());
     assert_eq!(node.coffer(&["secret", "rm", "by-file", "by-stdin"]).said(), "by-file\nby-stdin\n");
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).said(), "");
@@ -133,13 +133,13 @@ fn an_interrupt_ends_the_daemon_as_cleanly_as_a_termination() {
 #[test]
 fn every_flag_of_the_daemon_can_be_set_in_its_environment() {
     let Some(node) = Node::for_test() else { return };
-    let mut command = tests::node::clean(&tests::binaries::cofferd());
-    let address = tests::node::own_address();
+    let mut command = coffer_tests::node::clean(&coffer_tests::binaries::cofferd());
+    let address = coffer_tests::node::own_address();
     command.env("COFFERD_STATE_DIR", node.state_dir()).env("COFFERD_RUN_DIR", node.run_dir());
     command.env("COFFERD_LISTEN_ADDR", address);
     command.env("COFFERD_ADVERTISE_ADDR", "192.0.2.1:2377");
     command.env("COFFERD_LOG_FORMAT", "json").env("COFFERD_LOG_LEVEL", "debug");
-    command.env("COFFERD_ROOTLESS", if tests::node::is_root() { "false" } else { "true" });
+    command.env("COFFERD_ROOTLESS", if coffer_tests::node::is_root() { "false" } else { "true" });
     let daemon = Daemon::start(&node, command);
     let said = node.coffer(&["swarm", "init"]).said();
     assert!(said.contains(" 192.0.2.1:2377\n"), "{said}");
@@ -156,11 +156,13 @@ fn every_flag_of_the_daemon_can_be_set_in_its_environment() {
 #[test]
 fn memory_that_cannot_be_locked_is_said_aloud() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, which alone may give up the right to lock memory");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped(
+            "needs root, which alone may give up the right to lock memory",
+        );
     }
     let daemon = node.cofferd();
-    let mut shell = tests::node::clean(Path::new("sh"));
+    let mut shell = coffer_tests::node::clean(Path::new("sh"));
     let lines =
         "ulimit -l 0 && exec setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock \"$0\" \"$@\"";
     shell.args(["-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
@@ -175,17 +177,17 @@ fn memory_that_cannot_be_locked_is_said_aloud() {
 #[test]
 fn a_group_that_is_made_while_the_daemon_runs_is_let_in() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, who alone opens the socket to a group");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root, who alone opens the socket to a group");
     }
     let groups = node.scratch().file("group", b"root:x:0:\n");
     let daemon = node.cofferd();
-    let mut shell = tests::node::clean(Path::new("unshare"));
+    let mut shell = coffer_tests::node::clean(Path::new("unshare"));
     let lines = "mount --bind \"$0\" /etc/group && exec \"$@\"";
     shell.args(["--mount", "sh", "-c", lines]).arg(&groups);
     shell.arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
-    let (coffer, _) = tests::binaries::installed(node.scratch());
+    let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
     let answer = || {
         let mut command = node.coffer_at(&coffer, &["status"]);
         Run::of(command.uid(SOMEBODY).gid(SOMEBODY), b"").stderr

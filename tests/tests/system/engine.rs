@@ -13,10 +13,11 @@ mod troubled;
 mod tutorial;
 mod volumes;
 
-use images::{containers, states};
+use coffer_tests::engine::Engine;
+use coffer_tests::{Node, cluster, faketime, skipped, wait_for, wait_until};
 use serde_json::Value;
-use tests::engine::Engine;
-use tests::{Node, cluster, faketime, skipped, wait_for, wait_until};
+
+use images::{containers, states};
 
 const DAY: i64 = 86_400;
 const PORT: u16 = 2377;

@@ -1,7 +1,7 @@
 //! Real managers behind proxies, clients that never stop, and faults by a seed: afterwards the history of what
 //! the clients were told must be one that a single machine could have given, and everybody must go on.
 //!
-//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 cargo test -p tests --test system faults:: -- --nocapture`
+//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 cargo test -p coffer-tests --test system faults:: -- --nocapture`
 
 mod checks;
 mod clients;
@@ -15,8 +15,9 @@ mod wgl;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coffer_tests::disk::chance::Chance;
+
 use history::Call;
-use tests::disk::chance::Chance;
 use wgl::Verdict;
 
 /// How long faults come in the gate, and with five managers there.
@@ -38,11 +39,11 @@ fn five_managers_stay_one_machine_whatever_happens_to_them() {
 /// Without it no clock steps in the runs above, which would otherwise not be said.
 #[test]
 fn the_clock_of_one_process_can_be_set() {
-    let Some(node) = tests::Node::for_test() else { return };
-    let Some(environment) = tests::faketime::environment(&node) else {
-        return tests::skipped("libfaketime is not here and cannot be downloaded");
+    let Some(node) = coffer_tests::Node::for_test() else { return };
+    let Some(environment) = coffer_tests::faketime::environment(&node) else {
+        return coffer_tests::skipped("libfaketime is not here and cannot be downloaded");
     };
-    tests::faketime::step(&node, -3_600);
+    coffer_tests::faketime::step(&node, -3_600);
     let seconds = |environment: Vec<(String, String)>| {
         let mut date = std::process::Command::new("date");
         let said = date.arg("+%s").envs(environment).output().expect("date is there").stdout;
@@ -60,13 +61,13 @@ fn length(short: Duration) -> Duration {
 }
 
 fn run<const COUNT: usize>(test: &str, short: Duration) {
-    if !tests::node::is_root() {
-        return tests::skipped("needs root: who dials is read from /proc");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root: who dials is read from /proc");
     }
     let length = length(short);
     let seed = Chance::seed();
     println!(
-        "again with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p tests --test system {test} -- --nocapture",
+        "again with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --nocapture",
         length.as_secs().div_ceil(60)
     );
     let nodes = ring::nodes::<COUNT>();

@@ -8,12 +8,12 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use tests::golden::{self, LENGTHS, copy};
-use tests::{Node, Scratch};
-use vault::manager::{Limits, Manager};
-use vault::os::disk_space::Space;
-use vault::storage::log;
-use vault_core::versioned::{Class, Versioned};
+use coffer_core::versioned::{Class, Versioned};
+use coffer_daemon::manager::{Limits, Manager};
+use coffer_daemon::os::disk_space::Space;
+use coffer_daemon::storage::log;
+use coffer_tests::golden::{self, LENGTHS, copy};
+use coffer_tests::{Node, Scratch};
 
 /// The format that this version writes.
 const NEWEST: &str = "format-1";
@@ -72,7 +72,7 @@ fn a_state_directory_of_format_1_is_read_whole() {
             space,
             log,
             meters: Arc::default(),
-            audit: vault::audit::Settings::default(),
+            audit: coffer_daemon::audit::Settings::default(),
         };
         let manager = Manager::open(state_dir.folder(), limits).await.unwrap().unwrap();
         manager.consensus().lead().await.unwrap();

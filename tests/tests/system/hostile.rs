@@ -10,7 +10,7 @@ mod remote;
 
 use std::fs;
 
-use tests::{Daemon, Node};
+use coffer_tests::{Daemon, Node};
 
 /// A field of `/proc/PID/status`, in KiB.
 fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {

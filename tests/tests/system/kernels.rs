@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use tests::processes::first_with_argument;
-use tests::supervisor::kill_daemon;
-use tests::{Daemon, Node, binaries, wait_for, wait_until};
+use coffer_tests::processes::first_with_argument;
+use coffer_tests::supervisor::kill_daemon;
+use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
 
 /// The exit status of `tests/vm/run` when it cannot download what it needs.
 const UNAVAILABLE: i32 = 77;
@@ -16,8 +16,10 @@ const READER: &str = "while sleep 0.2; do read now </run/secrets/pw; \
 
 #[test]
 fn secrets_are_delivered_on_linux_6_1() {
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, so that the guest's root can read this host's files");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped(
+            "needs root, so that the guest's root can read this host's files",
+        );
     }
     let output = Command::new(binaries::source_tree().join("tests/vm/run"))
         .env("COFFER_VM_CACHE", binaries::folder())
@@ -27,7 +29,9 @@ fn secrets_are_delivered_on_linux_6_1() {
         .output()
         .unwrap();
     if output.status.code() == Some(UNAVAILABLE) {
-        return tests::skipped("needs an x86-64 host that can download Debian's QEMU and kernel");
+        return coffer_tests::skipped(
+            "needs an x86-64 host that can download Debian's QEMU and kernel",
+        );
     }
     let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && log.contains(" 1 passed"), "{log}");
@@ -36,8 +40,8 @@ fn secrets_are_delivered_on_linux_6_1() {
 #[test]
 fn opens_are_checked_through_rotation_and_takeover() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        return tests::skipped("needs root and /dev/fuse");
+    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return coffer_tests::skipped("needs root and /dev/fuse");
     }
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).said();

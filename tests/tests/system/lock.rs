@@ -9,10 +9,10 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use tests::wait::PATIENCE;
-use tests::{Node, Run, wait_until};
-use vault::storage::diskkey::{self, DiskKey};
-use vault_core::unlock::UnlockKey;
+use coffer_core::unlock::UnlockKey;
+use coffer_daemon::storage::diskkey::{self, DiskKey};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Node, Run, wait_until};
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. \
                       Please use \"coffer swarm unlock\" to unlock it.";

@@ -1,5 +1,5 @@
 //! Tests of whole programs and of their disks. They are one program: cargo runs one after the other, and would wait with idle
-//! cores for the last slow test of each. `cargo test -p tests --test system cluster::` runs one part.
+//! cores for the last slow test of each. `cargo test -p coffer-tests --test system cluster::` runs one part.
 
 mod access;
 mod attacks;

@@ -7,8 +7,8 @@ mod page;
 mod probes;
 mod warnings;
 
-use tests::node::own_address;
-use tests::{Daemon, Node};
+use coffer_tests::node::own_address;
+use coffer_tests::{Daemon, Node};
 
 /// Starts a node that serves metrics at an address of its own.
 #[track_caller]

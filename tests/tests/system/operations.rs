@@ -19,9 +19,9 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tests::Node;
-use tests::disk::chance::Chance;
-use tests::wait::Over;
+use coffer_tests::Node;
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::wait::Over;
 
 use journal::Journal;
 use machine::{Machine, Vote};
@@ -37,10 +37,10 @@ const ALLOWANCE: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_running_majority_serves_through_random_operations() {
-    if !tests::node::is_root() {
-        return tests::skipped("needs root to reset another process's connections");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root to reset another process's connections");
     }
-    let Some(nodes) = tests::cluster::nodes::<NODES>() else { return };
+    let Some(nodes) = coffer_tests::cluster::nodes::<NODES>() else { return };
     let size = std::env::var("COFFER_OPERATIONS")
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
     let seed = Chance::seed();
@@ -95,7 +95,8 @@ impl<'a> Cluster<'a> {
         let first = &nodes[0];
         first.coffer(&["swarm", "init"]).succeeded();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
-            tests::cluster::join(node, first, &tests::cluster::token(first, role)).succeeded();
+            coffer_tests::cluster::join(node, first, &coffer_tests::cluster::token(first, role))
+                .succeeded();
         }
         cluster
     }
@@ -224,7 +225,7 @@ impl Drop for Cluster<'_> {
     fn drop(&mut self) {
         println!("{}{} acknowledged writes", self.journal.summary(), self.writes.total());
         if thread::panicking() {
-            let name = format!("coffer-operations-{}", tests::scratch::random_name());
+            let name = format!("coffer-operations-{}", coffer_tests::scratch::random_name());
             let folder = std::env::temp_dir().join(name);
             for (at, machine) in self.machines.iter_mut().enumerate() {
                 machine.preserve(&folder.join(at.to_string()));

@@ -9,8 +9,8 @@ mod upgrade;
 
 use std::time::{Duration, Instant};
 
-use tests::wait::PATIENCE;
-use tests::{BadDisk, Node, binaries};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{BadDisk, Node, binaries};
 
 /// Within so much time a bug is found, on two busy processors.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
@@ -48,7 +48,7 @@ impl Planted {
 /// Whether the program has bugs to turn on. If not, it says aloud that the test is skipped.
 fn has_bugs() -> bool {
     if !cfg!(debug_assertions) {
-        tests::skipped("needs planted bugs, which an optimized program does not have");
+        coffer_tests::skipped("needs planted bugs, which an optimized program does not have");
     }
     cfg!(debug_assertions)
 }
@@ -58,11 +58,11 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
     if !has_bugs() {
         return;
     }
-    if !tests::node::is_root() {
-        return tests::skipped("needs root: bad disks, and programs that others may start");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root: bad disks, and programs that others may start");
     }
     if !std::path::Path::new("/dev/fuse").exists() {
-        return tests::skipped("needs /dev/fuse: bad disks are file systems of their own");
+        return coffer_tests::skipped("needs /dev/fuse: bad disks are file systems of their own");
     }
     for bug in std::iter::once(None).chain(bugs.iter().copied().map(Some)) {
         let start = Instant::now();
@@ -111,7 +111,7 @@ const FOUND_BY: [(&str, &str); 24] = [
 #[cfg(debug_assertions)]
 #[test]
 fn every_bug_has_a_check_that_is_told_of() {
-    assert_eq!(vault_core::planted::Bug::ALL.map(|(_, bug)| bug), FOUND_BY.map(|(bug, _)| bug));
+    assert_eq!(coffer_core::planted::Bug::ALL.map(|(_, bug)| bug), FOUND_BY.map(|(bug, _)| bug));
     let told = binaries::source_tree().join("docs/notes/faults.md");
     let told = std::fs::read_to_string(told).expect("it is there");
     for (bug, check) in FOUND_BY {

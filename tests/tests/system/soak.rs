@@ -3,7 +3,7 @@
 //! (#2116: what is applied late is gone from the log already). And tasks that run and run, and strangers who
 //! never stop.
 //!
-//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 cargo test --release -p tests --test system soak:: -- --nocapture`
+//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 cargo test --release -p coffer-tests --test system soak:: -- --nocapture`
 
 mod strangers;
 mod tasks;
@@ -12,12 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::{form, leader, nodes, status, voters};
+use coffer_tests::messages::{
+    CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
+};
+use coffer_tests::wait::Over;
+use coffer_tests::{Node, Wire, wait_until};
 use prost::Message;
 use rustix::process::Signal;
-use tests::cluster::{form, leader, nodes, status, voters};
-use tests::messages::{CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec};
-use tests::wait::Over;
-use tests::{Node, Wire, wait_until};
 
 /// In the gate.
 const SHORT: Duration = Duration::from_secs(15);
@@ -86,7 +88,8 @@ fn consensus_outlives_writes_snapshots_and_followers_that_stop() {
         let _over = Over(&is_over);
         let mut round = 0;
         // On a busy machine it takes longer until there is something to outlive.
-        while (start.elapsed() < length || start.elapsed() < tests::wait::PATIENCE && !is_enough())
+        while (start.elapsed() < length
+            || start.elapsed() < coffer_tests::wait::PATIENCE && !is_enough())
             && daemons.iter_mut().all(|daemon| !daemon.has_ended())
         {
             let away = (first + 1 + round % 2) % 3;

@@ -6,8 +6,8 @@ mod bounds;
 mod keys;
 mod versions;
 
+use coffer_tests::Node;
 use serde_json::Value;
-use tests::Node;
 
 /// The lines of a list.
 fn lines(node: &Node, args: &[&str]) -> Vec<String> {

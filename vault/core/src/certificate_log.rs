@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pki::issued::{self, ChainError, Record, Subject};
+use coffer_pki::issued::{self, ChainError, Record, Subject};
 
 use crate::state::Issued;
 
@@ -80,7 +80,7 @@ fn unbroken(known: &Records, count: u64) -> impl Iterator<Item = &Record> {
 
 #[cfg(test)]
 mod tests {
-    use pki::issued::{CHAIN_START, Facts};
+    use coffer_pki::issued::{CHAIN_START, Facts};
 
     use super::*;
 

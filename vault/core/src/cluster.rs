@@ -1,7 +1,7 @@
 //! The cluster itself: its identity, its root certificate, its join tokens' secrets and its unlock key, sealed.
 
-use pki::rotation::Generation;
-use pki::url::HttpsUrl;
+use coffer_pki::rotation::Generation;
+use coffer_pki::url::HttpsUrl;
 
 use crate::audit::Heads;
 use crate::backups::Backups;
@@ -228,7 +228,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use pki::rotation::{Manner, Options, Phase, Rotation};
+    use coffer_pki::rotation::{Manner, Options, Phase, Rotation};
 
     use super::*;
     use crate::command::Action;

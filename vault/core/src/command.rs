@@ -6,14 +6,12 @@ mod outcome;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pki::client::Holder;
-use pki::public;
-use pki::rotation::Generation;
+use coffer_pki::client::Holder;
+use coffer_pki::public;
+use coffer_pki::rotation::Generation;
 
 use crate::access::{self, Caller};
 use crate::attribution::Note;
-use crate::audit;
-use crate::backups;
 use crate::canary::Decision;
 use crate::cluster::{ApiRoot, Cluster, VersionedUnlockKey};
 use crate::driver::Driver;
@@ -34,6 +32,7 @@ use crate::time::Timestamp;
 use crate::token::{NewToken, Redeem};
 use crate::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
 use crate::volume::VolumeReport;
+use crate::{audit, backups};
 pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 
 /// One entry of the log: what to do, when the leader took it, and for whom.

@@ -5,7 +5,7 @@ mod raft;
 
 use std::collections::BTreeMap;
 
-use pki::validity::Validity;
+use coffer_pki::validity::Validity;
 
 use crate::audit::{Finding, Loss, SinkFacts};
 use crate::backups::Backups;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pki::rotation::{Ack, Generation};
+use coffer_pki::rotation::{Ack, Generation};
 
 use crate::feature::{self, Level};
 use crate::id::{NodeId, TokenId};

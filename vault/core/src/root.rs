@@ -1,9 +1,9 @@
 //! The cluster's root and what came before it, a rotation that goes on, and what nodes are to be told of it.
 //!
-//! The rules of a rotation are `pki::rotation`'s; here stands what the managers remember of it.
+//! The rules of a rotation are `coffer_pki::rotation`'s; here stands what the managers remember of it.
 
-use pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
-use pki::url::HttpsUrl;
+use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use coffer_pki::url::HttpsUrl;
 
 use crate::id::NodeId;
 use crate::node::KeyPin;

@@ -8,7 +8,7 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 
 use chacha20::{R20, hchacha};
-use pki::rotation::Generation;
+use coffer_pki::rotation::Generation;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::{Zeroizing, zeroize_stack};
 
@@ -301,9 +301,11 @@ pub fn open(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use static_assertions::assert_not_impl_any;
     use std::fmt::{Debug, Display};
+
+    use static_assertions::assert_not_impl_any;
+
+    use super::*;
 
     assert_not_impl_any!(Plaintext: Debug, Display, Clone, PartialEq);
     assert_not_impl_any!(DataKey<'static>: Debug, Display, PartialEq);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pki::leaf::LIFETIME_MIN_SECS;
+use coffer_pki::leaf::LIFETIME_MIN_SECS;
 
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{CERTIFICATE_LIFETIME_SECS_MAX, TASK_HISTORY, TASK_HISTORY_MAX};

@@ -1,6 +1,6 @@
 //! A process of its own, because this changes where every other value is put.
 
-use vault_memory::Guarded;
+use coffer_memory::Guarded;
 
 #[test]
 fn more_values_than_the_kernel_allows_mappings_stay_apart_and_are_wiped() {

@@ -1,14 +1,14 @@
 //! What is asked for around a container: first as a message, then in Docker's JSON. A new option has a line in each of the
 //! lists.
 
-use proto::spec;
-use serde_json::{Map, Value, json};
-use vault_core::labels::Labels;
-use vault_core::service::{
+use coffer_core::labels::Labels;
+use coffer_core::service::{
     Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
     Protocol, Reserved, Source, TaskSpec, Ulimit, Volume, Word,
 };
-use vault_core::task::ContainerStatus;
+use coffer_core::task::ContainerStatus;
+use coffer_proto::spec;
+use serde_json::{Map, Value, json};
 
 use crate::fields::{filled, unless_0};
 use crate::given::{Given, GivenError, bad};

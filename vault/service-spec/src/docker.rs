@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-use vault_core::labels::Labels;
-use vault_core::name::{ServiceName, VariableName};
-use vault_core::service::{
+use coffer_core::labels::Labels;
+use coffer_core::name::{ServiceName, VariableName};
+use coffer_core::service::{
     Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Mode, Order,
     PERMILLE, Placement, Platform, Progress, RestartCondition, RestartPolicy, SecretUpdate,
     ServiceSpec, Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
 };
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, VersionLabel, VersionRef};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, VersionLabel, VersionRef};
+use serde_json::{Value, json};
 
 use crate::container;
 pub use crate::container::{mount, port, ulimit};

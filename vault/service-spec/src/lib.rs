@@ -1,4 +1,4 @@
-//! The two other shapes of a service's specification, which is `vault_core::service::ServiceSpec`: the message that calls,
+//! The two other shapes of a service's specification, which is `coffer_core::service::ServiceSpec`: the message that calls,
 //! log and nodes have, and Docker's JSON. A new field has its place in `message` and in `docker`, or both in
 //! `container`.
 

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use prost::Message;
-use proto::bound;
-use proto::spec;
-use vault_core::id::ObjectId;
-use vault_core::labels::Labels;
-use vault_core::name::{SecretName, ServiceName, Target, VariableName};
-use vault_core::service::{
+use coffer_core::id::ObjectId;
+use coffer_core::labels::Labels;
+use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
+use coffer_core::service::{
     Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
     Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
     TaskSpec, Update, UpdateRules, Word, Workdir,
 };
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, VersionRef};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, VersionRef};
+use coffer_proto::{bound, spec};
+use prost::Message;
 
 use crate::container;
 pub use crate::container::{container_from, container_to, port_from_message, port_message};

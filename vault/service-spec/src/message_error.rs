@@ -1,11 +1,11 @@
 //! Why a message is no specification.
 
-use proto::bound::BoundError;
-use vault_core::id::IdError;
-use vault_core::labels::LabelsError;
-use vault_core::name::{NameError, TargetError, VariableNameError};
-use vault_core::service::{ImageError, PlacementError, TaskSpecError, Word};
-use vault_core::versioned::VersionLabelError;
+use coffer_core::id::IdError;
+use coffer_core::labels::LabelsError;
+use coffer_core::name::{NameError, TargetError, VariableNameError};
+use coffer_core::service::{ImageError, PlacementError, TaskSpecError, Word};
+use coffer_core::versioned::VersionLabelError;
+use coffer_proto::bound::BoundError;
 
 /// What is wrong with it.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum MessageError {
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),
     #[error(transparent)]
-    Network(#[from] vault_core::service::NetworkError),
+    Network(#[from] coffer_core::service::NetworkError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! A service, as managers answer for it.
 
-use proto::v1;
-use vault_core::service::{ServiceSpec, Update};
+use coffer_core::service::{ServiceSpec, Update};
+use coffer_proto::v1;
 
 use crate::message::{self, MessageError};
 

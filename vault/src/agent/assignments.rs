@@ -2,27 +2,27 @@
 
 use std::sync::Arc;
 
-use proto::swarmkit::assignment::Item;
-use proto::swarmkit::assignment_change::AssignmentAction;
-use proto::swarmkit::assignments_message::Type;
-use proto::swarmkit::dispatcher_client::DispatcherClient;
-use proto::swarmkit::{self, AssignedValue};
+use coffer_core::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::command::TaskReport;
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::task::TaskState;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::Class;
+use coffer_core::volume::VolumeReport;
+use coffer_memory::Guarded;
+use coffer_proto::swarmkit::assignment::Item;
+use coffer_proto::swarmkit::assignment_change::AssignmentAction;
+use coffer_proto::swarmkit::assignments_message::Type;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit::{self, AssignedValue};
+use coffer_service_spec::message::task_of_bytes;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-use vault_core::assignment::{Assignment, Facts, ValueKey};
-use vault_core::command::TaskReport;
-use vault_core::id::{ObjectId, ServiceId, TaskId};
-use vault_core::labels::Labels;
-use vault_core::task::TaskState;
-use vault_core::time::Timestamp;
-use vault_core::versioned::Class;
-use vault_core::volume::VolumeReport;
-use vault_memory::Guarded;
 
 use super::Value;
 use crate::client::wire::{nanos_of, port_to};
 use crate::raft::encode_volume_report;
-use service_spec::message::task_of_bytes;
 
 /// One part of what a manager says. `None`: it is over.
 pub(crate) struct AssignmentUpdate {

@@ -7,10 +7,10 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use fusefs::File;
+use coffer_core::service::TaskSpec;
+use coffer_fusefs::File;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use vault_core::service::TaskSpec;
 
 use super::logs::RING_BYTES;
 use crate::os::per_key::PerKey;

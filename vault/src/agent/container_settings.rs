@@ -1,10 +1,10 @@
 //! What is asked for around a container, in the words of Docker's Engine API.
 
-use serde_json::{Map, Value, json};
-use service_spec::docker;
-use vault_core::service::{
+use coffer_core::service::{
     Attachment, ContainerOptions, LogDriver, Network, Port, Protocol, Source,
 };
+use coffer_service_spec::docker;
+use serde_json::{Map, Value, json};
 
 use super::filling::Filler;
 use super::run_error::RunError;
@@ -136,7 +136,7 @@ fn bindings(ports: &[Port]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::service::{Limits, Mount, Privileges, Ulimit, Volume};
+    use coffer_core::service::{Limits, Mount, Privileges, Ulimit, Volume};
 
     use super::*;
 

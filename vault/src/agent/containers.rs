@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_core::id::TaskId;
+use coffer_core::service::Attachment;
 use parking_lot::Mutex;
 use rustix::mount::UnmountFlags;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use vault_core::id::TaskId;
-use vault_core::service::Attachment;
 
 use crate::os::unix_http::LocalError;
 use crate::runner::{BridgeError, Engine, NetworkPool};

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use fusefs::ram::RamFiles;
-use fusefs::{Alone, File, FileSystem, Inside, Options, PublishError, StartError, SubtreeId};
-use vault_core::id::{ServiceId, TaskId};
-use vault_core::service::Delivery as Wanted;
+use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::service::Delivery as Wanted;
+use coffer_fusefs::ram::RamFiles;
+use coffer_fusefs::{
+    Alone, File, FileSystem, Inside, Options, PublishError, StartError, SubtreeId,
+};
 
 use crate::audit::secret_access::OpenLog;
 use crate::os::entropy;

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::env::consts::{ARCH, OS};
 use std::sync::Arc;
 
+use coffer_core::assignment::Facts;
+use coffer_core::id::TaskId;
+use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_core::template::{self, Asked, Effort, Subject, Template, TemplateError};
+use coffer_core::versioned::Class;
+use coffer_memory::{GuardError, Guarded};
 use ring::digest::{Context, SHA256};
 use tokio::sync::Semaphore;
-use vault_core::assignment::Facts;
-use vault_core::id::TaskId;
-use vault_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
-use vault_core::service::{Grant, TaskSpec};
-use vault_core::template::{self, Asked, Effort, Subject, Template, TemplateError};
-use vault_core::versioned::Class;
-use vault_memory::{GuardError, Guarded};
 
 use super::work::Value;
 use crate::os::simulation::blocking_or_never;
@@ -182,12 +182,12 @@ impl Filler<'_> {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::id::{ObjectId, ServiceId};
-    use vault_core::labels::Labels;
-    use vault_core::name::{SecretName, Target};
-    use vault_core::service::Purpose;
-    use vault_core::time::Timestamp;
-    use vault_core::versioned::{VersionLabel, VersionRef};
+    use coffer_core::id::{ObjectId, ServiceId};
+    use coffer_core::labels::Labels;
+    use coffer_core::name::{SecretName, Target};
+    use coffer_core::service::Purpose;
+    use coffer_core::time::Timestamp;
+    use coffer_core::versioned::{VersionLabel, VersionRef};
 
     use super::*;
 

@@ -7,26 +7,25 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-use fusefs::{Alone, PidNamespace, SubtreeId};
-use proto::processes as wire;
-use proto::processes::task_files::Kind as FilesKind;
-use service_spec::message::{task_from, task_to};
-use vault_core::assignment::{Facts, ValueKey};
-use vault_core::id::{ObjectId, ServiceId, TaskId};
-use vault_core::labels::Labels;
-use vault_core::service::{Grant, TaskSpec};
-use vault_core::template::Effort;
-use vault_core::time::Timestamp;
-use vault_core::versioned::Class;
-use vault_memory::{Guarded, unseen};
+use coffer_core::assignment::{Facts, ValueKey};
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_core::template::Effort;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::Class;
+use coffer_fusefs::{Alone, PidNamespace, SubtreeId};
+use coffer_memory::{Guarded, unseen};
+use coffer_proto::processes as wire;
+use coffer_proto::processes::task_files::Kind as FilesKind;
+use coffer_service_spec::message::{task_from, task_to};
 
 use super::delivery::{DeliveredDirectory, FileBackend};
 use super::filling::{Here, Recipient};
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::{FileVersions, TaskVersions};
 use super::work::Value;
-use crate::runner::message;
-use crate::runner::{DecodeError, Ties};
+use crate::runner::{DecodeError, Ties, message};
 use crate::supervisor::client::{SavedDescriptors, SupervisorClient};
 
 /// What the supervisor calls tasks, before their IDs.
@@ -218,7 +217,7 @@ impl Record {
         let record = match unseen::make(&bytes) {
             // Off by default before Linux 6.5, where tasks have their secrets as such files anyway.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                fusefs::ram::nameless_file(&bytes)
+                coffer_fusefs::ram::nameless_file(&bytes)
             }
             made => made,
         }?;

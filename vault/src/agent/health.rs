@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use coffer_core::limits::HEALTH_TIME_NS_MIN;
+use coffer_core::service::{Checks, Health, Verdict};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use vault_core::limits::HEALTH_TIME_NS_MIN;
-use vault_core::service::{Checks, Health, Verdict};
 
 use crate::runner::{self, Engine, Probed, Prober};
 

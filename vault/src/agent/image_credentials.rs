@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use coffer_core::service::ImageRef;
 use serde_json::{Value, json};
-use vault_core::service::ImageRef;
 
 /// Where images without a registry in their name come from, as Docker writes it down.
 const DOCKER_HUB: [&str; 3] = ["https://index.docker.io/v1/", "docker.io", "index.docker.io"];

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coffer_core::id::{NodeId, TaskId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use vault_core::id::{NodeId, TaskId};
 
 use super::{LogLine, Range};
 

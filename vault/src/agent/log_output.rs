@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
-use futures_util::stream;
-use proto::swarmkit::log_broker_client::LogBrokerClient;
-use proto::swarmkit::{self, LogStream};
+use coffer_core::id::TaskId;
+use coffer_proto::swarmkit::log_broker_client::LogBrokerClient;
+use coffer_proto::swarmkit::{self, LogStream};
+use futures_util::{StreamExt, stream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
-use vault_core::id::TaskId;
 
 use super::{LogLine, Logs, Range, Wanted, Work};
 use crate::client::wire::{nanos_of, tail_from, time_of};

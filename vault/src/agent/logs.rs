@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::id::TaskId;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
-use vault_core::id::TaskId;
 
 use crate::os::clock;
 use crate::runner::output::{Line, OutputRing, RingLimits, Stream};

@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use coffer_core::id::ObjectId;
 use tokio::time::timeout;
-use vault_core::id::ObjectId;
 
 use crate::os::unix_http::LocalError;
 use crate::runner::{Engine, IMAGE_PULL_MAX};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::command::{Action, TaskReport};
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
+use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::volume::VolumeReport;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
-use vault_core::command::{Action, TaskReport};
-use vault_core::id::{NodeId, TaskId};
-use vault_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
-use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
-use vault_core::volume::VolumeReport;
 
 use super::work::{self, Work};
 use super::worker::Worker;
@@ -243,8 +243,9 @@ async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() ->
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::id::ObjectId;
+
     use super::*;
-    use vault_core::id::ObjectId;
 
     #[test]
     fn reports_are_cut_by_what_they_say_is_held_and_keep_their_order() {

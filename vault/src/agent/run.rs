@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::assignment::{Assignment, Facts};
+use coffer_core::id::TaskId;
+use coffer_core::service::{Health, Stop, TaskSpec};
+use coffer_core::task::{ContainerStatus, TaskState};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use vault_core::assignment::{Assignment, Facts};
-use vault_core::id::TaskId;
-use vault_core::service::{Health, Stop, TaskSpec};
-use vault_core::task::{ContainerStatus, TaskState};
 
 use super::Setup;
 use super::budget::Charge;
@@ -30,7 +30,7 @@ use crate::runner::{RunningTask, StopHandle, TaskExit, Ties};
 use crate::supervisor::client::SupervisorClient;
 
 /// Dynamic users: numbers that no distribution gives to people, services or containers.
-const USERS_FIRST: u32 = vault_core::limits::TASK_USERS_FIRST;
+const USERS_FIRST: u32 = coffer_core::limits::TASK_USERS_FIRST;
 const OUTPUT_CHUNK: usize = 16 << 10;
 /// An ending daemon, or one that leaves, waits for no task longer: a service may give its tasks days.
 const END_GRACE_MAX_NS: u64 = 30_000_000_000;

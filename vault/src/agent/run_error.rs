@@ -1,8 +1,8 @@
 //! Why a task does not start.
 
-use fusefs::FileNameError;
-use vault_core::service::{ContainerError, SpecError};
-use vault_core::versioned::Class;
+use coffer_core::service::{ContainerError, SpecError};
+use coffer_core::versioned::Class;
+use coffer_fusefs::FileNameError;
 
 use super::budget::OverBudget;
 use super::delivery::{DeliveryError, ReplaceError};

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use proto::swarmkit;
-use proto::swarmkit::dispatcher_client::DispatcherClient;
-use proto::swarmkit::node_spec;
+use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_TOLD_MAX, NODE_MESSAGE_BYTES_MAX};
+use coffer_core::node::{Availability, Described, Role};
+use coffer_core::time::Timestamp;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit::{self, node_spec};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
-use vault_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_TOLD_MAX, NODE_MESSAGE_BYTES_MAX};
-use vault_core::node::{Availability, Described, Role};
-use vault_core::time::Timestamp;
 
 use super::assignments::{Assignments, Reporter};
 use crate::storage::worker::Peer;

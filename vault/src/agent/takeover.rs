@@ -5,8 +5,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use fusefs::ram::RamFiles;
-use fusefs::{File, FileSystem, PidNamespace, Published, StartError};
+use coffer_fusefs::ram::RamFiles;
+use coffer_fusefs::{File, FileSystem, PidNamespace, Published, StartError};
 
 use super::delivery::{
     DeliveredDirectory, FileBackend, Means, OwnFileSystem, WAITERS, options, waiters,
@@ -117,12 +117,12 @@ fn left_of(
     files: Vec<OwnedFd>,
     offered: u64,
     waiters: Option<&Vec<u64>>,
-) -> io::Result<fusefs::SavedFileSystem> {
+) -> io::Result<coffer_fusefs::SavedFileSystem> {
     let mut files = files.into_iter();
     let (Some(device), Some(root)) = (files.next(), files.next()) else {
         return Err(io::ErrorKind::InvalidData.into());
     };
-    Ok(fusefs::SavedFileSystem {
+    Ok(coffer_fusefs::SavedFileSystem {
         device,
         root,
         namespace: files.next(),

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vault_core::assignment::Facts;
-use vault_core::service::{Delivery, Follow, Signal};
-use vault_core::volume::VOLUME_LABEL;
+use coffer_core::assignment::Facts;
+use coffer_core::service::{Delivery, Follow, Signal};
+use coffer_core::volume::VOLUME_LABEL;
 
 use super::budget::{files_cost, task_cost};
 use super::filling::Recipient;

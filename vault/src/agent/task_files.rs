@@ -1,9 +1,9 @@
 //! Which files a task has: their names, owners and content, made of what it was granted. `delivery` brings them
 //! into the task.
 
-use fusefs::{File, FileName, Inside};
-use vault_core::service::{Grant, RunAs, TaskSpec};
-use vault_core::versioned::Class;
+use coffer_core::service::{Grant, RunAs, TaskSpec};
+use coffer_core::versioned::Class;
+use coffer_fusefs::{File, FileName, Inside};
 
 use super::delivery::{DeliveredDirectory, ReplaceError};
 use super::filling::{Filled, Filler, Part};
@@ -143,10 +143,10 @@ fn file(
 
 #[cfg(test)]
 mod tests {
-    use vault_core::id::ObjectId;
-    use vault_core::name::{SecretName, Target};
-    use vault_core::service::Purpose;
-    use vault_core::versioned::{VersionLabel, VersionRef};
+    use coffer_core::id::ObjectId;
+    use coffer_core::name::{SecretName, Target};
+    use coffer_core::service::Purpose;
+    use coffer_core::versioned::{VersionLabel, VersionRef};
 
     use super::*;
 

@@ -5,25 +5,24 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use fusefs::{Inside, PidNamespace};
-use tokio::sync::watch;
-use vault_core::assignment::Assignment;
-use vault_core::service::{
+use coffer_core::assignment::Assignment;
+use coffer_core::service::{
     ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, TaskSpec,
 };
-use vault_core::task::ContainerStatus;
+use coffer_core::task::ContainerStatus;
+use coffer_fusefs::{Inside, PidNamespace};
+use tokio::sync::watch;
 
 use super::containers::WAY;
 use super::delivery::Reader;
 use super::filling::Filler;
-use super::image_credentials;
 use super::private_images::{self, Credential};
 use super::run::{Begun, Job};
 use super::run_error::RunError;
 use super::task_files::{DeliveredFiles, Files, links, owner};
 use super::task_versions::TaskVersions;
 use super::work::Work;
-use super::{container_settings, health};
+use super::{container_settings, health, image_credentials};
 use crate::runner::{
     self, Container, ContainerSpec, LaunchSpec, RunningTask, SecretVariable, TaskMounts, TaskUser,
 };

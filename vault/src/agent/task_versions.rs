@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vault_core::assignment::{Assignment, ValueKey};
-use vault_core::service::Grant;
-use vault_core::task::Held;
+use coffer_core::assignment::{Assignment, ValueKey};
+use coffer_core::service::Grant;
+use coffer_core::task::Held;
 
 use super::run_error::RunError;
 use super::work::{Value, Values};
@@ -125,7 +125,7 @@ impl TaskVersions {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::id::ObjectId;
+    use coffer_core::id::ObjectId;
 
     use super::*;
 

@@ -16,23 +16,22 @@ mod units;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
-use fusefs::ram::RamFiles;
+use coffer_core::id::TaskId;
+use coffer_core::name::ServiceName;
+use coffer_core::task::Held;
+use coffer_fusefs::ram::RamFiles;
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use vault_core::id::TaskId;
-use vault_core::name::ServiceName;
-use vault_core::task::Held;
 
 use crate::audit::secret_access::{OpenLog, What};
 use crate::os::clock;

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coffer_core::assignment::{Assignments, ValueKey};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_memory::Guarded;
 use tokio::sync::watch;
-use vault_core::assignment::{Assignments, ValueKey};
-use vault_core::state::State;
-use vault_core::time::Timestamp;
-use vault_memory::Guarded;
 
 use crate::manager::{Manager, ValueError};
 use crate::os::throttle::Throttle;

@@ -11,20 +11,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::id::NodeId;
+use coffer_core::limits::{
+    HEALTH_READ_TIMEOUT, RENEW_LOOK_EVERY, RENEW_RETRY, SESSION_RETRY_FIRST,
+};
+use coffer_core::manager_list::{ListedManager, Remembered};
+use coffer_core::node::{Availability, Role};
+use coffer_memory::GuardError;
+use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::identity::{Claim, IdentityError, verify_chain};
+use coffer_pki::leaf;
+use coffer_pki::pem::{PemError, pem_to_der};
+use coffer_pki::public::KeyDigest;
 use parking_lot::Mutex;
-use pki::csr::{Fresh, MakeError};
-use pki::identity::{Claim, IdentityError, verify_chain};
-use pki::leaf;
-use pki::pem::{PemError, pem_to_der};
-use pki::public::KeyDigest;
 use rustls::ClientConfig;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use vault_core::id::NodeId;
-use vault_core::limits::{HEALTH_READ_TIMEOUT, RENEW_LOOK_EVERY, RENEW_RETRY, SESSION_RETRY_FIRST};
-use vault_core::manager_list::{ListedManager, Remembered};
-use vault_core::node::{Availability, Role};
-use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
 use crate::client::certificate::certify;
@@ -416,7 +418,7 @@ pub(crate) async fn keep_managers(worker: &Worker) {
 pub(crate) async fn keep_certificate(worker: &Worker) {
     let draw = u32::from_le_bytes(entropy::random());
     loop {
-        let due = worker.claim().map_or(0, |claim| pki::renewal::due(&claim, draw));
+        let due = worker.claim().map_or(0, |claim| coffer_pki::renewal::due(&claim, draw));
         let left = Duration::from_secs(due.saturating_sub(clock::now().secs()));
         let is_wanted = if left.is_zero() {
             true

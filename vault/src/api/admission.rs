@@ -4,13 +4,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::access::{
+    AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who,
+};
+use coffer_core::command::Actor;
+use coffer_core::places::LimitKey;
+use coffer_core::state::State;
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
-use vault_core::access::{AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who};
-use vault_core::command::Actor;
-use vault_core::places::LimitKey;
-use vault_core::state::State;
 
 use super::convert::request_context;
 use super::errors::OrStatus as _;

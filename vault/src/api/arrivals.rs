@@ -3,16 +3,16 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use vault_core::access::Caller;
-use vault_core::addresses::{KnownAddresses, Origin, Rank, Route};
-use vault_core::id::NodeId;
-use vault_core::limits::{
+use coffer_core::access::Caller;
+use coffer_core::addresses::{KnownAddresses, Origin, Rank, Route};
+use coffer_core::id::NodeId;
+use coffer_core::limits::{
     MANAGER_CONNECTIONS_MAX, MANAGER_HANDSHAKES_MAX, NODE_CONNECTIONS_MAX,
     NODE_HANDSHAKES_EACH_MAX, NODE_HANDSHAKES_MAX, STRANGER_HANDSHAKES_MAX, STRANGERS_MAX,
 };
-use vault_core::places::{LimitKey, Share};
-use vault_core::state::State;
+use coffer_core::places::{LimitKey, Share};
+use coffer_core::state::State;
+use parking_lot::Mutex;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
@@ -127,7 +127,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::task::{Context, Waker};
 
-    use vault_core::id::ENTROPY_BYTES;
+    use coffer_core::id::ENTROPY_BYTES;
 
     use super::*;
 

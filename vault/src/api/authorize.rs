@@ -6,32 +6,31 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use coffer_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
+use coffer_core::attribution::{Attribution, Note};
+use coffer_core::command::Actor;
+use coffer_core::id::ObjectId;
+use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use coffer_core::places::LimitKey;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::{Layer, Service};
-use vault_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
-use vault_core::attribution::{Attribution, Note};
-use vault_core::command::Actor;
-use vault_core::id::ObjectId;
-use vault_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
-use vault_core::places::LimitKey;
 
 use super::admission::{Admission, admit};
 use super::convert::{Admitted, Denied, DryRun, Touched};
-use super::errors;
 use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, Quotas, Reservation, Terms};
-use super::read_consistency;
+use super::{errors, read_consistency};
 use crate::audit::{Called, Record};
 use crate::node::Daemon;
 use crate::os::clock;
 use crate::raft::{Freshness, one_call};
 
 /// The longest JWT, and what comes with it. A signature by the longest SSH key is shorter.
-const LOGIN_BYTES_MAX: usize = pki::jwt::JWT_BYTES_MAX + (1 << 10);
+const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);
 
 /// Of a refusal in the audit.
 const DETAIL_LETTERS_MAX: usize = 255;

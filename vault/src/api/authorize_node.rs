@@ -6,22 +6,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use pki::identity::Claim;
-use pki::leaf;
+use coffer_core::access::{Call, Caller, may};
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::limits::{
+    ASSIGNMENT_BYTES_MAX, CALL_KIB, REQUEST_BYTES_MAX, STRANGER_MESSAGE_BYTES_MAX,
+};
+use coffer_core::node::KeyPin;
+use coffer_core::places::LimitKey;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_core::state::State;
+use coffer_pki::identity::Claim;
+use coffer_pki::leaf;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
-use vault_core::access::{Call, Caller, may};
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::limits::{
-    ASSIGNMENT_BYTES_MAX, CALL_KIB, REQUEST_BYTES_MAX, STRANGER_MESSAGE_BYTES_MAX,
-};
-use vault_core::node::KeyPin;
-use vault_core::places::LimitKey;
-#[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
-use vault_core::state::State;
 
 use super::errors;
 use super::quota::{self, Quotas, Terms};
@@ -199,15 +199,15 @@ fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: 
 
 #[cfg(test)]
 mod tests {
-    use pki::public::KeyDigest;
-    use vault_core::access::CALLS;
-    use vault_core::feature::Level;
-    use vault_core::labels::Labels;
-    use vault_core::node::{Availability, Machine, Node, NodeStatus, Role};
-    use vault_core::root::NodeTrust;
-    use vault_core::state::Restoring;
-    use vault_core::time::Timestamp;
-    use vault_core::versioned::Meta;
+    use coffer_core::access::CALLS;
+    use coffer_core::feature::Level;
+    use coffer_core::labels::Labels;
+    use coffer_core::node::{Availability, Machine, Node, NodeStatus, Role};
+    use coffer_core::root::NodeTrust;
+    use coffer_core::state::Restoring;
+    use coffer_core::time::Timestamp;
+    use coffer_core::versioned::Meta;
+    use coffer_pki::public::KeyDigest;
 
     use super::*;
 
@@ -235,7 +235,7 @@ mod tests {
             labels: Labels::default(),
             status: NodeStatus::Ready,
             raft_id: (role == Role::Manager).then_some(n.into()),
-            seat: vault_core::seat::Seat::default(),
+            seat: coffer_core::seat::Seat::default(),
             pins: pins.iter().map(|pin| KeyPin([*pin; 32])).collect(),
             certificate: String::new(),
             certificate_end_secs: 0,

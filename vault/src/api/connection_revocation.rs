@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::access::Caller;
+use coffer_core::addresses::Rank;
+use coffer_core::command::Action;
+use coffer_core::id::NodeId;
+use coffer_core::limits::STRANGER_STAYS_MAX;
+use coffer_core::node::KeyPin;
+use coffer_core::state::State;
+use coffer_pki::identity::Claim;
 use parking_lot::Mutex;
-use pki::identity::Claim;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use vault_core::access::Caller;
-use vault_core::addresses::Rank;
-use vault_core::command::Action;
-use vault_core::id::NodeId;
-use vault_core::limits::STRANGER_STAYS_MAX;
-use vault_core::node::KeyPin;
-use vault_core::state::State;
 
 use super::arrivals::Arrivals;
 use super::authorize_node::caller;

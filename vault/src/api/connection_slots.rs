@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use coffer_core::places::{LimitKey, Places, Share};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use vault_core::places::{LimitKey, Places, Share};
 
 use super::connection_end::End;
 

@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
+use coffer_core::access::{Caller, Kind, Rights, Verb};
+use coffer_core::command::Actor;
+use coffer_core::id::ObjectId;
+use coffer_core::labels::Labels;
+use coffer_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
+use coffer_core::name::{Folded, SecretName};
+use coffer_core::node::{Availability, Node, NodeStatus, Role};
+use coffer_core::places::LimitKey;
+use coffer_core::request::RequestId;
+use coffer_core::service::TaskSpec;
+use coffer_core::state::{Holder, Holding, State};
+use coffer_core::task::{Task, TaskState};
+use coffer_core::template::DRIVER;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Version, VersionLabel, Versioned};
+use coffer_core::volume::HolderKind;
+use coffer_proto::v1;
 use prost::Message;
-use proto::v1;
 use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
-use vault_core::access::{Caller, Kind, Rights, Verb};
-use vault_core::command::Actor;
-use vault_core::id::ObjectId;
-use vault_core::labels::Labels;
-use vault_core::limits::{HOLDERS_SHOWN_MAX, PAGE_BYTES_MAX, PAGE_DEFAULT, PAGE_MAX};
-use vault_core::name::{Folded, SecretName};
-use vault_core::node::{Availability, Node, NodeStatus, Role};
-use vault_core::places::LimitKey;
-use vault_core::request::RequestId;
-use vault_core::service::TaskSpec;
-use vault_core::state::{Holder, Holding, State};
-use vault_core::task::{Task, TaskState};
-use vault_core::template::DRIVER;
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, Version, VersionLabel, Versioned};
-use vault_core::volume::HolderKind;
 
 use super::request_error::RequestError;
 use crate::audit::Audited;
@@ -282,7 +282,8 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         TaskState::KILL => TaskState::Shutdown,
         desired => desired,
     };
-    let mut container = task.status.container.as_deref().map(service_spec::message::container_to);
+    let mut container =
+        task.status.container.as_deref().map(coffer_service_spec::message::container_to);
     if let Some(container) =
         container.as_mut().filter(|_| task.status.state.has_ended() || !is_read)
     {

@@ -5,7 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use proto::v1::{
+use coffer_core::limits::REQUEST_BYTES_MAX;
+use coffer_proto::v1::{
     access_server, audit_server, backup_server, certificates_server, configs_server, events_server,
     nodes_server, policy_server, requests_server, roots_server, secrets_server, services_server,
     swarm_server, tokens_server,
@@ -14,7 +15,6 @@ use tonic::body::Body;
 use tonic::codegen::BoxFuture;
 use tonic::codegen::http::{Request, Response};
 use tower::Service;
-use vault_core::limits::REQUEST_BYTES_MAX;
 
 use super::errors;
 use crate::node::Daemon;

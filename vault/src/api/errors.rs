@@ -1,8 +1,8 @@
 //! Failures as gRPC statuses: the one place where they are translated.
 
+use coffer_core::command::{ObjectKind, Refusal};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use vault_core::command::{ObjectKind, Refusal};
 
 use super::request_error::RequestError;
 use crate::audit::code_of;

@@ -6,14 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_core::addresses::{Rank, Route, is_a_nodes};
+use coffer_core::limits::HANDSHAKE_MS_MAX;
+use coffer_core::places::LimitKey;
+use coffer_pki::identity::Claim;
 use parking_lot::Mutex;
-use pki::identity::Claim;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
-use vault_core::addresses::{Rank, Route, is_a_nodes};
-use vault_core::limits::HANDSHAKE_MS_MAX;
-use vault_core::places::LimitKey;
 
 use super::arrivals::{Arrivals, counted};
 use super::authorize_node::caller;

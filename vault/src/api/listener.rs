@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use pki::client::Holder;
-use pki::public::KeyDigest;
+use coffer_core::places::{LimitKey, Share};
+use coffer_pki::client::Holder;
+use coffer_pki::public::KeyDigest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
@@ -20,7 +21,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
-use vault_core::places::{LimitKey, Share};
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use crate::os::{counted_as, login_user};

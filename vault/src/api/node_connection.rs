@@ -4,12 +4,12 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use coffer_core::addresses::Rank;
+use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
-use vault_core::addresses::Rank;
-use vault_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX};
 
 use super::cluster::leader_proxy::Kept;
 use super::connection_end::End;

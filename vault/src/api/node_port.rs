@@ -4,22 +4,23 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::swarmkit::ca_server::CaServer;
-use proto::swarmkit::dispatcher_server::DispatcherServer;
-use proto::swarmkit::log_broker_server::LogBrokerServer;
-use proto::swarmkit::node_ca_server::NodeCaServer;
-use proto::v1::audit_relay_server::AuditRelayServer;
-use proto::v1::managers_server::ManagersServer;
-use proto::v1::peers_server::PeersServer;
-use proto::v1::raft_server::RaftServer;
-use tokio::sync::{Semaphore, mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Server;
-use vault_core::addresses::{Rank, Route};
-use vault_core::limits::{
+use coffer_core::addresses::{Rank, Route};
+use coffer_core::limits::{
     MANAGER_HANDSHAKES_MAX, NODE_HANDSHAKES_MAX, PEER_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     STRANGER_HANDSHAKES_MAX, STRANGER_MESSAGE_BYTES_MAX,
 };
+use coffer_proto::swarmkit::ca_server::CaServer;
+use coffer_proto::swarmkit::dispatcher_server::DispatcherServer;
+use coffer_proto::swarmkit::log_broker_server::LogBrokerServer;
+use coffer_proto::swarmkit::node_ca_server::NodeCaServer;
+use coffer_proto::v1::audit_relay_server::AuditRelayServer;
+use coffer_proto::v1::managers_server::ManagersServer;
+use coffer_proto::v1::peers_server::PeersServer;
+use coffer_proto::v1::raft_server::RaftServer;
+use futures_util::future::BoxFuture;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
 
 use super::arrivals::Arrivals;
 use super::authorize_node::NodeGateLayer;
@@ -34,7 +35,6 @@ use crate::node::port::NodePort;
 use crate::os::simulation::Port;
 use crate::raft::Door;
 use crate::tls::Tls;
-use futures_util::future::BoxFuture;
 
 /// Connections on their way through the handshake, those among them that lost their place and are not gone yet. More wait.
 const GREETED_MAX: usize =

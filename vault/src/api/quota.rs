@@ -6,6 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
+use coffer_core::places::LimitKey;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,8 +16,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::Response;
-use vault_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
-use vault_core::places::LimitKey;
 
 use crate::os::pace::Pace;
 use crate::os::per_key::PerKey;

@@ -1,9 +1,9 @@
 //! How new an answer has to be: calls that read may say so, in their metadata. The gate looks at it before anybody
 //! acts on it.
 
+use coffer_core::access::Call;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Request, Status};
-use vault_core::access::Call;
 
 use crate::raft::Freshness;
 

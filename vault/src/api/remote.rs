@@ -12,7 +12,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::login::certificate_pem;
+use coffer_core::places::{LimitKey, Share};
+use coffer_pki::login::certificate_pem;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use serde_json::json;
 use tokio::io::{AsyncWriteExt as _, copy, split};
@@ -22,7 +23,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use vault_core::places::{LimitKey, Share};
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::listener::{Connection, Proof, RemotePeer, Servers};
@@ -31,7 +31,6 @@ use crate::node::Daemon;
 use crate::os::clock;
 use crate::os::error_chain::chain;
 use crate::tls;
-
 use certificate::Certificates;
 use client::LOOK_EVERY;
 use files::{Files, Found, Present};

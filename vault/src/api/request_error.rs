@@ -1,16 +1,16 @@
 //! A request that does not read as what it should be.
 
-use service_spec::message::MessageError;
-use vault_core::driver::DriverNameError;
-use vault_core::filter::FilterError;
-use vault_core::id::IdError;
-use vault_core::labels::LabelsError;
-use vault_core::limits::BATCH_MAX;
-use vault_core::name::{NameError, TargetError};
-use vault_core::seal::ValueSizeError;
-use vault_core::service::SpecError;
-use vault_core::template::{DriverError, TemplateError};
-use vault_core::versioned::{VersionLabelError, VersionLimitError};
+use coffer_core::driver::DriverNameError;
+use coffer_core::filter::FilterError;
+use coffer_core::id::IdError;
+use coffer_core::labels::LabelsError;
+use coffer_core::limits::BATCH_MAX;
+use coffer_core::name::{NameError, TargetError};
+use coffer_core::seal::ValueSizeError;
+use coffer_core::service::SpecError;
+use coffer_core::template::{DriverError, TemplateError};
+use coffer_core::versioned::{VersionLabelError, VersionLimitError};
+use coffer_service_spec::message::MessageError;
 
 /// What is wrong with it.
 #[derive(Debug, thiserror::Error)]

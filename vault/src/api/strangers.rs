@@ -4,13 +4,13 @@
 use std::io;
 use std::sync::Arc;
 
-use proto::swarmkit::ca_server::CaServer;
-use proto::swarmkit::node_ca_server::NodeCaServer;
-use proto::v1::peers_server::PeersServer;
+use coffer_core::limits::{STRANGER_CALLS_MAX, STRANGER_MESSAGE_BYTES_MAX};
+use coffer_proto::swarmkit::ca_server::CaServer;
+use coffer_proto::swarmkit::node_ca_server::NodeCaServer;
+use coffer_proto::v1::peers_server::PeersServer;
 use tokio::sync::mpsc::Receiver;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
-use vault_core::limits::{STRANGER_CALLS_MAX, STRANGER_MESSAGE_BYTES_MAX};
 
 use super::authorize_node::NodeGateLayer;
 use super::node_connection::Connection;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use coffer_core::access::{Kind, Rights, Verb};
 use futures_util::stream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use vault_core::access::{Kind, Rights, Verb};
 
 use super::admission::{Answers, Reader};
 use super::errors::OrStatus as _;

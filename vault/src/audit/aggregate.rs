@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::attribution::Note;
+use coffer_core::audit::Log;
+use coffer_core::places::LimitKey;
+use coffer_core::token_bucket::{Rate, TokenBucket};
 use tonic::Code;
-use vault_core::attribution::Note;
-use vault_core::audit::Log;
-use vault_core::places::LimitKey;
-use vault_core::token_bucket::{Rate, TokenBucket};
 
 use super::Record;
 
@@ -96,8 +96,8 @@ impl Aggregator {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::command::Actor;
-    use vault_core::time::Timestamp;
+    use coffer_core::command::Actor;
+    use coffer_core::time::Timestamp;
 
     use super::*;
 
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_join_token_that_is_fetched_in_a_flood_keeps_its_record() {
         let (mut aggregator, call) =
-            (Aggregator::default(), vault_core::access::Call::SwarmJoinTokens.number());
+            (Aggregator::default(), coffer_core::access::Call::SwarmJoinTokens.number());
         for call in (200..300).chain([call]) {
             aggregator.admit(0, Some(LimitKey::User(1000)), record(call));
         }

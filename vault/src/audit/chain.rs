@@ -6,10 +6,10 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, mpsc};
 
+use coffer_core::audit::{self, Head, Report};
+use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
-use vault_core::audit::{self, Head, Report};
-use vault_core::time::Timestamp;
 
 use super::filter::Matcher;
 use super::summary::{Probe, Summary};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use vault_core::audit::Log;
+use coffer_core::audit::Log;
 
 use super::Record;
 use super::chain::{Chain, Writer};

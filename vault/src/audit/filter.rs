@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use vault_core::audit::Log;
-use vault_core::id::ObjectId;
-use vault_core::time::Timestamp;
+use coffer_core::audit::Log;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
 
 use super::Record;
 

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use vault_core::audit::{DAY_SECS, Log};
+use coffer_core::audit::{DAY_SECS, Log};
 
 use super::chain::Writer;
 use super::files::{Files, Home, Opened, failed};

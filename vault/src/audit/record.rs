@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use pki::client::Holder;
-use pki::issued::Record as Issued;
-use vault_core::access::{Call, Who};
-use vault_core::attribution::{Attribution, Note};
-use vault_core::audit::Log;
-use vault_core::command::{Actor, ObjectKind};
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::time::Timestamp;
+use coffer_core::access::{Call, Who};
+use coffer_core::attribution::{Attribution, Note};
+use coffer_core::audit::Log;
+use coffer_core::command::{Actor, ObjectKind};
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_pki::client::Holder;
+use coffer_pki::issued::Record as Issued;
 
 /// The first versions with the node, with certificates that were issued, with the caller's certificate, with a number of
 /// calls, and with who it was.
@@ -329,7 +329,7 @@ fn take_removed(bytes: &mut &[u8]) -> Option<Removed> {
 
 #[cfg(test)]
 mod tests {
-    use pki::issued::{CHAIN_START, Facts};
+    use coffer_pki::issued::{CHAIN_START, Facts};
 
     use super::*;
     use crate::testing::{assert_golden, golden};

@@ -1,9 +1,9 @@
 //! gRPC's code for each refusal, as callers are told it and the audit keeps it.
 
+use coffer_core::access::RefusalKind;
+use coffer_core::command::Refusal;
+use coffer_core::root::RootRefusal;
 use tonic::Code;
-use vault_core::access::RefusalKind;
-use vault_core::command::Refusal;
-use vault_core::root::RootRefusal;
 
 /// The code.
 pub(crate) fn code_of(refusal: &Refusal) -> Code {

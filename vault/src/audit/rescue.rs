@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
 
-use vault_core::audit::Log;
+use coffer_core::audit::Log;
 
 use super::Record;
 use super::chain::{Chain, Writer};

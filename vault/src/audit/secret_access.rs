@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::limits::GRANTS_MAX;
+use coffer_core::task::Held;
+use coffer_core::time::Timestamp;
+use coffer_core::token_bucket::{Rate, TokenBucket};
+use coffer_fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
 use parking_lot::{Condvar, Mutex};
-use vault_core::id::{ObjectId, ServiceId, TaskId};
-use vault_core::limits::GRANTS_MAX;
-use vault_core::task::Held;
-use vault_core::time::Timestamp;
-use vault_core::token_bucket::{Rate, TokenBucket};
 
 use crate::os::clock;
 use crate::supervisor::client::SupervisorClient;

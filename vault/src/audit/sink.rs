@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::Code;
-use vault_core::audit::{DAY_SECS, Log, SinkFacts};
 
 use super::waiting::Waiting;
 use super::{Called, Chain, Filter, Record, Span};

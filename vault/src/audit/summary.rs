@@ -3,8 +3,8 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
-use vault_core::audit::DAY_SECS;
-use vault_core::time::Timestamp;
+use coffer_core::audit::DAY_SECS;
+use coffer_core::time::Timestamp;
 
 use super::Record;
 use super::filter::{Matcher, Term};

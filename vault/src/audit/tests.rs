@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use vault_core::access::Call;
-use vault_core::attribution::Attribution;
-use vault_core::command::Actor;
-use vault_core::id::ObjectId;
-use vault_core::time::Timestamp;
+use coffer_core::access::Call;
+use coffer_core::attribution::Attribution;
+use coffer_core::command::Actor;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
 
 use super::*;
 use crate::os::clock;
@@ -131,7 +131,8 @@ fn refused_changes_of_one_caller_are_counted_together_and_each_once() {
 fn refused_changes_are_counted_by_identity_whatever_the_session() {
     let refused = |index: u64| {
         let mut record = Record { outcome: 6, ..change(index) };
-        record.actor.key = Some(pki::public::KeyDigest::from_bytes([index.to_le_bytes()[0]; 32]));
+        record.actor.key =
+            Some(coffer_pki::public::KeyDigest::from_bytes([index.to_le_bytes()[0]; 32]));
         "eve".clone_into(&mut record.attribution.identity);
         record
     };

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
+use coffer_core::audit::Log;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_pki::client::Holder;
+use coffer_pki::issued::Subject;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_relay_client::AuditRelayClient;
 use parking_lot::Mutex;
-use pki::client::Holder;
-use pki::issued::Subject;
-use proto::v1;
-use proto::v1::audit_relay_client::AuditRelayClient;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use vault_core::audit::Log;
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::time::Timestamp;
 
 use crate::audit::secret_access::{self, Opened};
 use crate::audit::{Audit, Filter, Page, Record, Span};

@@ -1,13 +1,12 @@
 //! `CA` and `NodeCA` of another manager: the root, and a node's certificate.
 
-use proto::swarmkit;
-use proto::swarmkit::ca_client::CaClient;
-use proto::swarmkit::node_ca_client::NodeCaClient;
-use proto::swarmkit::node_spec;
+use coffer_core::feature::Level;
+use coffer_core::node::Availability;
+use coffer_proto::swarmkit::ca_client::CaClient;
+use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
+use coffer_proto::swarmkit::{self, node_spec};
 use tonic::Status;
 use tonic::transport::Channel;
-use vault_core::feature::Level;
-use vault_core::node::Availability;
 
 /// A certificate, as the cluster's managers issued it.
 pub(crate) struct IssuedCertificate {

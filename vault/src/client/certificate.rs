@@ -1,13 +1,13 @@
 //! A certificate for a new key of this node, from another manager: by the certificate that the node has, or by its key
 //! alone if nobody believes that any more.
 
-use pki::csr::Fresh;
-use pki::identity::{Claim, IdentityError, verify_chain};
-use pki::pem::{PemError, pem_to_der};
+use coffer_core::id::NodeId;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::node::Availability;
+use coffer_pki::csr::Fresh;
+use coffer_pki::identity::{Claim, IdentityError, verify_chain};
+use coffer_pki::pem::{PemError, pem_to_der};
 use tokio::time::timeout;
-use vault_core::id::NodeId;
-use vault_core::limits::WORKER_CALL_MAX;
-use vault_core::node::Availability;
 use zeroize::Zeroizing;
 
 use super::ca;

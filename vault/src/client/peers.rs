@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use pki::rollover::{ROLLOVERS_MAX, Rollover};
-use proto::v1;
-use proto::v1::managers_client::ManagersClient;
-use proto::v1::peers_client::PeersClient;
-use tonic::transport::Channel;
-use tonic::{Status, Streaming};
-use vault_core::command::ManagerPlace;
-use vault_core::health::Warning;
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::limits::{
+use coffer_core::command::ManagerPlace;
+use coffer_core::health::Warning;
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::limits::{
     MANAGER_LIST_BYTES_MAX, MANAGERS_TOLD_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
 };
-use vault_core::manager_list::ListedManager;
-use vault_core::node::{KeyPin, PINS_MAX};
-use vault_core::peer_set::MemberList;
-use vault_core::unlock::UnlockKey;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{KeyPin, PINS_MAX};
+use coffer_core::peer_set::MemberList;
+use coffer_core::unlock::UnlockKey;
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
+use coffer_proto::v1;
+use coffer_proto::v1::managers_client::ManagersClient;
+use coffer_proto::v1::peers_client::PeersClient;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 use zeroize::Zeroizing;
 
 use crate::raft::carried_from;

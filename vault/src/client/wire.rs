@@ -1,7 +1,7 @@
 //! Times, numbers and ports as the messages of nodes have them.
 
-use proto::swarmkit;
-use vault_core::service::{Port, Protocol, Word};
+use coffer_core::service::{Port, Protocol, Word};
+use coffer_proto::swarmkit;
 
 /// A time of nodes' protocol.
 pub(crate) fn nanos_of(time: Option<swarmkit::Period>) -> u64 {

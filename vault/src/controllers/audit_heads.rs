@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::audit::Log;
-use vault_core::feature::PIPELINES;
-use vault_core::state::State;
+use coffer_core::audit::Log;
+use coffer_core::feature::PIPELINES;
+use coffer_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::Manager;

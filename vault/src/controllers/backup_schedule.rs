@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::backups::{Asked, Candidate, Schedule, Step};
+use coffer_core::command::Action;
+use coffer_core::id::ClusterId;
+use coffer_core::node::NodeStatus;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
 use ring::digest::{Context, Digest, SHA256};
 use rustix::fs::Advice;
 use tokio::time::sleep;
-use vault_core::backups::{Asked, Candidate, Schedule, Step};
-use vault_core::command::Action;
-use vault_core::id::ClusterId;
-use vault_core::node::NodeStatus;
-use vault_core::state::State;
-use vault_core::time::Timestamp;
 use zeroize::Zeroizing;
 
 use super::{Controller, Next};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
-use vault_core::renewal::{Verdict, judge};
-use vault_core::state::State;
+use coffer_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
+use coffer_core::renewal::{Verdict, judge};
+use coffer_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::Manager;
@@ -51,7 +51,7 @@ impl Controller for CertificateRenewal {
 /// One look. Gives when to look again: never long, since clocks are set and machines sleep.
 async fn look(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
     // What is in use decides, not what the record says: a crash may have come between the two.
-    let due_secs = pki::renewal::due(&in_use(manager)?, draw);
+    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
     let own = manager.node_id().to_string();
     let members = manager.consensus().standing().members;
     let clocks = &manager.meters().clocks;

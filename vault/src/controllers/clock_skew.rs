@@ -5,11 +5,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coffer_core::clocks::Difference;
+use coffer_core::limits::{CLOCK_ASK_EVERY, DIAL_MS_MAX};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
 use tokio::time::timeout;
-use vault_core::clocks::Difference;
-use vault_core::limits::{CLOCK_ASK_EVERY, DIAL_MS_MAX};
-use vault_core::state::State;
-use vault_core::time::Timestamp;
 
 use super::{Controller, Next};
 use crate::client;

@@ -8,14 +8,14 @@ mod ring;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vault_core::command::{Action, Resealed, SealedAt, UseEpoch};
-use vault_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
-use vault_core::pending_actions::PendingActions;
-use vault_core::seal::{
+use coffer_core::command::{Action, Resealed, SealedAt, UseEpoch};
+use coffer_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::seal::{
     DataKey, Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal,
 };
-use vault_core::state::State;
-use vault_core::versioned::Class;
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
 
 use super::{Controller, Next, run};
 use crate::manager::{CallError, Manager};

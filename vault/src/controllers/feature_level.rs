@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::command::{Action, RaiseLevel};
+use coffer_core::feature::{Level, next_level};
+use coffer_core::state::State;
 use tokio::time::timeout;
-use vault_core::command::{Action, RaiseLevel};
-use vault_core::feature::{Level, next_level};
-use vault_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::node::Role;
-use vault_core::pending_actions::PendingActions;
-use vault_core::state::State;
+use coffer_core::node::Role;
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::{AdmitError, Manager, RequestContext};

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::command::{Action, ManagerPlace};
+use coffer_core::feature::{IMAGES, Level};
+use coffer_core::node::Machine;
+use coffer_core::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use vault_core::command::{Action, ManagerPlace};
-use vault_core::feature::{IMAGES, Level};
-use vault_core::node::Machine;
-use vault_core::time::Timestamp;
 
 use crate::manager::{CallError, Manager};
 use crate::os::address;

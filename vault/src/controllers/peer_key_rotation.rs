@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::command::Action;
-use vault_core::seat::{Seat, SeatChange};
-use vault_core::state::State;
+use coffer_core::command::Action;
+use coffer_core::seat::{Seat, SeatChange};
+use coffer_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::peer_key::PeerKeyError;

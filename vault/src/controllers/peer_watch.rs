@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
+use coffer_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
+use coffer_core::seat::Demotion;
 use tokio::time::{Instant, sleep, timeout};
-use vault_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
-use vault_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
-use vault_core::seat::Demotion;
 
 use crate::manager::Manager;
 

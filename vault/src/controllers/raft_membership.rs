@@ -1,18 +1,18 @@
 //! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
-//! records which managers are down. `vault_core::roster` decides the steps.
+//! records which managers are down. `coffer_core::roster` decides the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::command::Action;
+use coffer_core::limits::MANAGER_SILENT_MS;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{Node, NodeStatus};
+use coffer_core::roster::{MembershipStep, Recorded, Roster};
+use coffer_core::seat::SeatChange;
+use coffer_core::state::State;
 use tokio::time::Instant;
-use vault_core::command::Action;
-use vault_core::limits::MANAGER_SILENT_MS;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::{Node, NodeStatus};
-use vault_core::roster::{MembershipStep, Recorded, Roster};
-use vault_core::seat::SeatChange;
-use vault_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::roster::roster;
@@ -211,10 +211,10 @@ mod tests {
     use std::cell::{Cell, RefCell};
     use std::future::ready;
 
-    use vault_core::id::NodeId;
-    use vault_core::node::KeyPin;
-    use vault_core::roster::Member;
-    use vault_core::seat::{Demotion, Seat};
+    use coffer_core::id::NodeId;
+    use coffer_core::node::KeyPin;
+    use coffer_core::roster::Member;
+    use coffer_core::seat::{Demotion, Seat};
 
     use super::*;
 

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::identity::verify_chain;
-use pki::pem::pem_to_der;
-use pki::public::KeyDigest;
-use pki::rotation::Step as RotationStep;
-use vault_core::command::{Action, Refusal};
-use vault_core::root::{Step, Told};
-use vault_core::state::State;
+use coffer_core::command::{Action, Refusal};
+use coffer_core::root::{Step, Told};
+use coffer_core::state::State;
+use coffer_pki::identity::verify_chain;
+use coffer_pki::pem::pem_to_der;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rotation::Step as RotationStep;
 
 use super::{Controller, Next};
 use crate::manager::own_certificate::{self, RenewError};

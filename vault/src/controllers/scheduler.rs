@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::command::Action;
-use vault_core::id::TaskId;
-use vault_core::schedule::{is_about_values, plan};
-use vault_core::state::State;
+use coffer_core::command::Action;
+use coffer_core::id::TaskId;
+use coffer_core::schedule::{is_about_values, plan};
+use coffer_core::state::State;
 
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coffer_core::driver::{Driver, DriverName};
+use coffer_core::id::ObjectId;
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::seal::{Plaintext, ValueSizeError};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
 use hyper::Method;
 use serde_json::json;
 use tokio::time::Instant;
-use vault_core::driver::{Driver, DriverName};
-use vault_core::id::ObjectId;
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::seal::{Plaintext, ValueSizeError};
-use vault_core::state::State;
-use vault_core::versioned::Class;
 
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager, NextVersion, Readers, RequestContext};

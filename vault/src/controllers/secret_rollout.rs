@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vault_core::canary::Decision;
-use vault_core::command::Action;
-use vault_core::rollout::{Watched, decide};
-use vault_core::state::State;
-use vault_core::versioned::Class;
+use coffer_core::canary::Decision;
+use coffer_core::command::Action;
+use coffer_core::rollout::{Watched, decide};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
 
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};

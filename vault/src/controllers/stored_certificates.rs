@@ -5,10 +5,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::validity::Validity;
-use vault_core::id::ObjectId;
-use vault_core::state::State;
-use vault_core::versioned::Class;
+use coffer_core::id::ObjectId;
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
+use coffer_pki::validity::Validity;
 
 use super::{Controller, Next};
 use crate::manager::Manager;

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pki::key::{KeyDocument, KeyError, SigningKey};
-use pki::login::{IssueError, Issuing};
-use pki::public::KeyDigest;
-use pki::ssh::Fingerprint;
-use pki::token::TokenSecret;
-use vault_core::access::{CodeDigest, Rights, Step};
-use vault_core::cluster::{ApiRoot, Cluster};
-use vault_core::command::{Action, Refusal};
-use vault_core::limits::PAGE_BYTES_MAX;
-use vault_core::places::LimitKey;
-use vault_core::seal::{Kind, Plaintext, seal};
-use vault_core::versioned::{Class, VersionRef, Versioned};
-use vault_memory::Guarded;
+use coffer_core::access::{CodeDigest, Rights, Step};
+use coffer_core::cluster::{ApiRoot, Cluster};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::limits::PAGE_BYTES_MAX;
+use coffer_core::places::LimitKey;
+use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::versioned::{Class, VersionRef, Versioned};
+use coffer_memory::Guarded;
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::login::{IssueError, Issuing};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
+use coffer_pki::token::TokenSecret;
 
 use super::rate_limit::Limited;
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};

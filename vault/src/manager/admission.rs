@@ -4,28 +4,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::csr::{self, CsrError};
-use pki::external::Wanted;
-use pki::identity::{Claim, IdentityError};
-use pki::key::{KeyError, SigningKey};
-use pki::leaf::{LIFETIME_DEFAULT_SECS, LeafError, LeafPlan, issue_leaf};
-use pki::pem::{PemError, pem_to_der};
-use pki::public::PublicKey;
-use pki::token::{JoinToken, RootDigest, TokenSecret};
+use coffer_core::cluster::Cluster;
+use coffer_core::comeback::{TooLate, may_return};
+use coffer_core::command::{Action, Issued, ObjectKind, Refusal};
+use coffer_core::feature::Level;
+use coffer_core::id::{NodeId, TokenId};
+use coffer_core::labels::Labels;
+use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::root::NodeTrust;
+use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::seat::Seat;
+use coffer_core::time::Timestamp;
+use coffer_core::token::{Standing, TokenDigest};
+use coffer_core::versioned::Meta;
+use coffer_pki::csr::{self, CsrError};
+use coffer_pki::external::Wanted;
+use coffer_pki::identity::{Claim, IdentityError};
+use coffer_pki::key::{KeyError, SigningKey};
+use coffer_pki::leaf::{LIFETIME_DEFAULT_SECS, LeafError, LeafPlan, issue_leaf};
+use coffer_pki::pem::{PemError, pem_to_der};
+use coffer_pki::public::PublicKey;
+use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use tokio::time::timeout;
-use vault_core::cluster::Cluster;
-use vault_core::comeback::{TooLate, may_return};
-use vault_core::command::{Action, Issued, ObjectKind, Refusal};
-use vault_core::feature::Level;
-use vault_core::id::{NodeId, TokenId};
-use vault_core::labels::Labels;
-use vault_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
-use vault_core::root::NodeTrust;
-use vault_core::seal::{Kind, Plaintext, seal};
-use vault_core::seat::Seat;
-use vault_core::time::Timestamp;
-use vault_core::token::{Standing, TokenDigest};
-use vault_core::versioned::Meta;
 
 use super::external::{self, ExternalError};
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
@@ -86,10 +86,10 @@ pub enum IssueError {
 }
 
 /// A role, as certificates know it.
-fn certified(role: Role) -> pki::leaf::Role {
+fn certified(role: Role) -> coffer_pki::leaf::Role {
     match role {
-        Role::Worker => pki::leaf::Role::Worker,
-        Role::Manager => pki::leaf::Role::Manager,
+        Role::Worker => coffer_pki::leaf::Role::Worker,
+        Role::Manager => coffer_pki::leaf::Role::Manager,
     }
 }
 
@@ -165,7 +165,7 @@ fn issued(
 fn is_managers(chain: &str) -> Result<bool, IssueError> {
     let der = pem_to_der(chain)?;
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
-    Ok(claim.role == pki::leaf::Role::Manager)
+    Ok(claim.role == coffer_pki::leaf::Role::Manager)
 }
 
 /// The same by an external CA. Without `own`, whoever asks has no certificate yet.
@@ -311,7 +311,7 @@ impl Manager {
 
     /// When the root certificate ends: seconds since 1970; 0 if it does not read.
     pub fn root_end_secs(&self) -> u64 {
-        pki::root::end_secs(&self.tls.roots()).unwrap_or(0)
+        coffer_pki::root::end_secs(&self.tls.roots()).unwrap_or(0)
     }
 
     /// Makes a new standing token: the old one opens nothing from then on.

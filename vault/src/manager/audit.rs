@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
-use vault_core::audit::{Checkpoint, Log, Published, Report, Step};
-use vault_core::cluster::Cluster;
-use vault_core::command::{Action, Refusal};
-use vault_core::id::NodeId;
-use vault_core::seal::{Kind, Plaintext, seal};
-use vault_core::state::State;
+use coffer_core::audit::{Checkpoint, Log, Published, Report, Step};
+use coffer_core::cluster::Cluster;
+use coffer_core::command::{Action, Refusal};
+use coffer_core::id::NodeId;
+use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::state::State;
 
 use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_TRIES};
 use crate::audit::{Audit, Settings};
@@ -136,8 +136,8 @@ impl Manager {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::command::{Actor, RaiseLevel};
-    use vault_core::feature::PIPELINES;
+    use coffer_core::command::{Actor, RaiseLevel};
+    use coffer_core::feature::PIPELINES;
 
     use super::*;
     use crate::audit::{Called, Record};

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::id::NodeId;
+use coffer_core::limits::{LOCK_PATIENCE, LOCK_SILENCE_TIMEOUT};
+use coffer_core::seal::{Kind, OpenError, Plaintext, Sealed, seal};
+use coffer_core::unlock::UnlockKey;
 use tokio::time::{Instant, sleep};
-use vault_core::cluster::{Cluster, VersionedUnlockKey};
-use vault_core::command::{Action, Refusal};
-use vault_core::id::NodeId;
-use vault_core::limits::{LOCK_PATIENCE, LOCK_SILENCE_TIMEOUT};
-use vault_core::seal::{Kind, OpenError, Plaintext, Sealed, seal};
-use vault_core::unlock::UnlockKey;
 
 use super::disk_lock::Locking;
 use super::reports::{self, Heard};

@@ -1,7 +1,7 @@
 //! The result of a change.
 
-use vault_core::command::{Outcome, RolledBack};
-use vault_core::id::ObjectId;
+use coffer_core::command::{Outcome, RolledBack};
+use coffer_core::id::ObjectId;
 
 use super::CallError;
 

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use coffer_core::health::ApiFacts;
+use coffer_pki::client::Holder;
+use coffer_pki::public::{KEY_DIGEST_BYTES, KeyDigest};
 use parking_lot::Mutex;
-use pki::client::Holder;
-use pki::public::{KEY_DIGEST_BYTES, KeyDigest};
-use vault_core::health::ApiFacts;
 
 /// Keys of this manager that are remembered, and as many of all others: certificates are renewed once a month, say.
 const SERVER_KEYS_MAX: usize = 64;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use coffer_core::clocks::Difference;
+use coffer_core::limits::CLOCK_KNOWN_FOR;
 use parking_lot::Mutex;
-use vault_core::clocks::Difference;
-use vault_core::limits::CLOCK_KNOWN_FOR;
 
 /// The newest differences, by node ID.
 #[derive(Default)]

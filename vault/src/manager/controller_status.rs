@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
-use vault_core::time::Timestamp;
 
 use crate::os::clock;
 

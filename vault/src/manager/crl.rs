@@ -1,7 +1,7 @@
 //! The list of certificates that were taken back, for others who believe the cluster's root.
 
-use pki::crl::{CrlError, CrlPlan, Taken, issue_crl};
-use pki::key::{KeyError, SigningKey};
+use coffer_pki::crl::{CrlError, CrlPlan, Taken, issue_crl};
+use coffer_pki::key::{KeyError, SigningKey};
 
 use super::{Manager, ValueError};
 use crate::os::{clock, entropy};

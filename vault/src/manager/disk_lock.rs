@@ -11,27 +11,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use coffer_core::command::Action;
+use coffer_core::limits::LOCK_PATIENCE;
+use coffer_core::manager_list::ListedManager;
+use coffer_memory::GuardError;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
-use vault_core::command::Action;
-use vault_core::limits::LOCK_PATIENCE;
-use vault_core::manager_list::ListedManager;
-use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
 use super::own_certificate::{self, RenewError};
 use super::peer_key::PeerKeyError;
 use super::{CallError, Locked, Manager, ValueError};
-use crate::os::entropy;
 use crate::os::error_chain::chain;
-use crate::os::simulation;
+use crate::os::{entropy, simulation};
 use crate::raft::ProposeError;
 use crate::storage::diskkey::{self, Change, DiskKey, with_any};
 use crate::storage::folder::{Folder, replace, replace_and_wipe};
 use crate::storage::keys::KeyChangeError;
-use crate::storage::node::Membership;
+use crate::storage::node::{self, Membership};
 use crate::storage::seal::FileError;
-use crate::storage::{identity, managers, node, rollovers};
+use crate::storage::{identity, managers, rollovers};
 use crate::tls::Credentials;
 
 /// After a failure, and between two looks at the log, before it is tried again.

@@ -1,16 +1,16 @@
 //! Asking an external CA for a certificate: one request over HTTPS to each of its addresses, until one answers rightly.
 //!
-//! What is asked and what counts as an answer are `pki::external`'s.
+//! What is asked and what counts as an answer are `coffer_pki::external`'s.
 
 use std::error::Error;
 use std::fmt;
 
-use pki::external::{self, ANSWER_BYTES_MAX, AnswerError, Wanted};
-use pki::public::PublicKey;
-use pki::url::HttpsUrl;
+use coffer_core::cluster::Signer;
+use coffer_core::limits::EXTERNAL_CA_PATIENCE;
+use coffer_pki::external::{self, ANSWER_BYTES_MAX, AnswerError, Wanted};
+use coffer_pki::public::PublicKey;
+use coffer_pki::url::HttpsUrl;
 use tokio::time::timeout;
-use vault_core::cluster::Signer;
-use vault_core::limits::EXTERNAL_CA_PATIENCE;
 
 use super::https::{self, HttpsError};
 use crate::os::clock;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use vault_core::unlock::UnlockKey;
+use coffer_core::unlock::UnlockKey;
 use zeroize::Zeroizing;
 
 use super::{CLUSTER, ManagerError};
@@ -13,11 +13,10 @@ use crate::os::entropy;
 use crate::os::state_dir::HomeError;
 use crate::storage::diskkey::{self, DiskKey, DiskKeyError, with_any};
 use crate::storage::folder::{Folder, replace};
-use crate::storage::home;
-use crate::storage::identity;
 use crate::storage::keyring::{self, Keyring};
 use crate::storage::node::{self, Membership};
 use crate::storage::peer::{self, PeerKeys};
+use crate::storage::{home, identity};
 use crate::tls::Credentials;
 
 /// All that a manager reads from its disk before it starts.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::access::Names;
+use coffer_core::command::{Action, Actor};
+use coffer_core::growth::{Growth, NoRoom};
 use parking_lot::Mutex;
-use vault_core::access::Names;
-use vault_core::command::{Action, Actor};
-use vault_core::growth::{Growth, NoRoom};
 
 use super::Manager;
 

@@ -7,34 +7,33 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use pki::csr;
-use pki::key::{KeyDocument, KeyError, SigningKey};
-use pki::public::PublicKey;
-use pki::root::{RootError, RootPlan, issue_root};
-use pki::token::TokenSecret;
-use vault_core::backups::Backups;
-use vault_core::cluster::{Cluster, VersionedUnlockKey};
-use vault_core::command::{Action, CreateCluster, Issued};
-use vault_core::feature::Level;
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::labels::Labels;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
-use vault_core::root::{NodeTrust, Roots};
-use vault_core::seal::{Kind, Plaintext, Sealed, seal};
-use vault_core::seat::Seat;
-use vault_core::settings::{Settings, SettingsChange};
-use vault_core::time::Timestamp;
-use vault_core::unlock::UnlockKey;
-use vault_core::versioned::Meta;
-use vault_memory::GuardError;
+use coffer_core::backups::Backups;
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::command::{Action, CreateCluster, Issued};
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::labels::Labels;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::root::{NodeTrust, Roots};
+use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::seat::Seat;
+use coffer_core::settings::{Settings, SettingsChange};
+use coffer_core::time::Timestamp;
+use coffer_core::unlock::UnlockKey;
+use coffer_core::versioned::Meta;
+use coffer_memory::GuardError;
+use coffer_pki::csr;
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::public::PublicKey;
+use coffer_pki::root::{RootError, RootPlan, issue_root};
+use coffer_pki::token::TokenSecret;
 use zeroize::Zeroizing;
 
 use super::admission::{AdmitError, IssueError, issue, issue_outside};
 use super::autolock::unlock_key;
 use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
-use crate::os::clock;
-use crate::os::entropy;
+use crate::os::{clock, entropy};
 use crate::storage::diskkey::DiskKey;
 use crate::storage::folder::Folder;
 use crate::storage::home;
@@ -191,7 +190,7 @@ impl Root {
             backups: Backups::default(),
             roots: Roots::default(),
             api_root: None,
-            audit: vault_core::audit::Heads::default(),
+            audit: coffer_core::audit::Heads::default(),
             settings: Settings::default(),
         };
         Ok(Self { cluster, key: document })

@@ -1,19 +1,19 @@
 //! The keys of issuers, as this manager has fetched them. It asks only at URLs that an admin or the issuer itself named, never at
-//! one from a token. When it asks, and at which addresses, is decided in `vault_core::access`.
+//! one from a token. When it asks, and at which addresses, is decided in `coffer_core::access`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::access::{AddressError, FetchedKeys, Issuer, IssuerName, Policy, dialable};
+use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
+use coffer_pki::url::{HttpsUrl, UrlError};
 use hyper::Response;
 use hyper::header::CACHE_CONTROL;
 use parking_lot::Mutex;
-use pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
-use pki::url::{HttpsUrl, UrlError};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vault_core::access::{AddressError, FetchedKeys, Issuer, IssuerName, Policy, dialable};
-use vault_core::limits::ISSUER_ANSWER_BYTES_MAX;
 
 use super::https::{self, HttpsError};
 use crate::os::clock;

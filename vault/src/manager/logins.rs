@@ -4,16 +4,16 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pki::access_token::AccessToken;
-use pki::jwt::{self, Expected, Jwt, JwtError};
-use pki::public::KeyDigest;
-use pki::token::RootDigest;
-use vault_core::access::{
+use coffer_core::access::{
     AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
 };
-use vault_core::command::{Action, Refusal};
-use vault_core::feature::{self, PIPELINES};
-use vault_core::places::LimitKey;
+use coffer_core::command::{Action, Refusal};
+use coffer_core::feature::{self, PIPELINES};
+use coffer_core::places::LimitKey;
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::jwt::{self, Expected, Jwt, JwtError};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::token::RootDigest;
 
 use super::issuer_keys::{self, FetchError};
 use super::rate_limit::Limited;
@@ -121,7 +121,7 @@ impl Manager {
         let root = self.consensus.with_state(|state| {
             Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
         });
-        let pinned = root.as_ref().map(pki::login::audience);
+        let pinned = root.as_ref().map(coffer_pki::login::audience);
         let own = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(own);
         let expected = Expected {
             issuer: issuer.url.as_str(),

@@ -1,19 +1,19 @@
 //! Asking managers who the managers are, after this worker was away: whoever answers has to prove a key that is known
-//! here, or one that such a key vouches for. What follows from the answers, `vault_core::manager_list` decides.
+//! here, or one that such a key vouches for. What follows from the answers, `coffer_core::manager_list` decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pki::identity::{Claim, verify_chain};
-use pki::leaf;
-use pki::public::KeyDigest;
-use pki::rollover::{self, Rollover};
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::limits::MANAGER_POLL_MS_MAX;
+use coffer_core::manager_list::{ListedManager, Statement};
+use coffer_pki::identity::{Claim, verify_chain};
+use coffer_pki::leaf;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover::{self, Rollover};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::limits::MANAGER_POLL_MS_MAX;
-use vault_core::manager_list::{ListedManager, Statement};
 
 use crate::client;
 use crate::client::certificate::ANY_MANAGER;

@@ -1,8 +1,8 @@
 //! What is counted while the daemon runs, for the metrics: numbers only, no name and no value.
 
+use coffer_core::growth::NoRoom;
+use coffer_core::reason;
 use parking_lot::Mutex;
-use vault_core::growth::NoRoom;
-use vault_core::reason;
 
 use super::CallError;
 use super::client_certificates::Clients;

@@ -3,13 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
-use pki::csr::{Fresh, MakeError};
-use pki::identity::{Claim, IdentityError};
-use pki::key::KeyError;
-use pki::pem::{PemError, pem_to_der};
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::node::KeyPin;
+use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::identity::{Claim, IdentityError};
+use coffer_pki::key::KeyError;
+use coffer_pki::pem::{PemError, pem_to_der};
 use tokio::time::timeout;
-use vault_core::limits::WORKER_CALL_MAX;
-use vault_core::node::KeyPin;
 use zeroize::Zeroizing;
 
 use crate::client::peers;

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use pki::key::KeyError;
-use vault_core::node::KeyPin;
+use coffer_core::node::KeyPin;
+use coffer_pki::key::KeyError;
 use zeroize::Zeroizing;
 
 use super::Manager;

@@ -8,16 +8,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::id::NodeId;
+use coffer_core::limits::PROBE_TIMEOUT;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover::{self, Rollover};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use pki::public::KeyDigest;
-use pki::rollover::{self, Rollover};
 use tokio::time::timeout;
-use vault_core::id::NodeId;
-use vault_core::limits::PROBE_TIMEOUT;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::KeyPin;
-use vault_core::peer_set::{Exclusion, ProbeReply, exclusion};
 
 use super::Manager;
 use crate::client::peers::{self, Probed};

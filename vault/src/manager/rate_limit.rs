@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::access::{AccessRefusal, RefusalKind};
+use coffer_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
+use coffer_core::places::LimitKey;
+use coffer_core::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
-use vault_core::access::{AccessRefusal, RefusalKind};
-use vault_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
-use vault_core::places::LimitKey;
-use vault_core::token_bucket::{Rate, TokenBucket};
 
 /// Buckets that are full again are forgotten past so many, once a second: each JWT has one.
 const KEPT: usize = 1_000;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use coffer_core::limits::{LEADER_SILENT_MS, REPORT_KNOWN_FOR, REPORT_PATIENCE};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use vault_core::limits::{LEADER_SILENT_MS, REPORT_KNOWN_FOR, REPORT_PATIENCE};
 
 use super::Manager;
 use crate::client::peers::{self, Report};

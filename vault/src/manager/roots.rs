@@ -1,19 +1,19 @@
 //! A rotation of the root, as operators ask for it, and its last step.
 
-use pki::cross::{CrossError, CrossPlan, cross_sign};
-use pki::external::{Wanted, ask_cross};
-use pki::import::{Import, ImportError, import};
-use pki::key::{KeyDocument, KeyError, SigningKey};
-use pki::leaf::{LIFETIME_MIN_SECS, Role};
-use pki::root::{RootPlan, issue_printable_root, issue_root};
-use pki::rotation::{Finish, Generation, Manner, Options, Phase};
-use pki::token::TokenSecret;
-use pki::url::{HttpsUrl, UrlError};
-use vault_core::cluster::{Cluster, Signer};
-use vault_core::command::{Action, Refusal};
-use vault_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
-use vault_core::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
-use vault_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::cluster::{Cluster, Signer};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
+use coffer_core::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
+use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
+use coffer_pki::external::{Wanted, ask_cross};
+use coffer_pki::import::{Import, ImportError, import};
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::leaf::{LIFETIME_MIN_SECS, Role};
+use coffer_pki::root::{RootPlan, issue_printable_root, issue_root};
+use coffer_pki::rotation::{Finish, Generation, Manner, Options, Phase};
+use coffer_pki::token::TokenSecret;
+use coffer_pki::url::{HttpsUrl, UrlError};
 use zeroize::Zeroizing;
 
 use super::admission::IssueError;
@@ -103,7 +103,7 @@ pub enum RootError {
     #[error("the root's key does not read")]
     Key(#[from] KeyError),
     #[error(transparent)]
-    Root(#[from] pki::root::RootError),
+    Root(#[from] coffer_pki::root::RootError),
     #[error(transparent)]
     External(#[from] ExternalError),
     #[error(transparent)]
@@ -311,7 +311,7 @@ impl Manager {
     fn seal_new(
         &self,
         view: &View,
-        seal_context: &vault_core::seal::SealContext,
+        seal_context: &coffer_core::seal::SealContext,
         value: &[u8],
     ) -> Sealed {
         let ring = self.keys.ring();

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use coffer_core::command::Refusal;
+use coffer_core::id::NodeId;
+use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
+use coffer_core::node::KeyPin;
+use coffer_core::roster::{Member, Obstacle, Roster, has_majority};
+use coffer_core::state::State;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
-use vault_core::command::Refusal;
-use vault_core::id::NodeId;
-use vault_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
-use vault_core::node::KeyPin;
-use vault_core::roster::{Member, Obstacle, Roster, has_majority};
-use vault_core::state::State;
 
 use super::Manager;
 use super::reports::with_leaders_report;

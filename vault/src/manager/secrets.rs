@@ -1,16 +1,16 @@
 //! Secrets and configs, as asked for: values are sealed here, and what was asked becomes one command.
 //! Functions named after secrets work on configs, too: `class` says which.
 
+use coffer_core::command::{Action, DestroyVersion, NewObject, NewVersion, Refusal, UpdateObject};
+use coffer_core::driver::Driver;
+use coffer_core::id::{ENTROPY_BYTES, ObjectId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
+use coffer_core::state::State;
+use coffer_core::template::{Template, TemplateError};
+use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use ring::digest;
-use vault_core::command::{Action, DestroyVersion, NewObject, NewVersion, Refusal, UpdateObject};
-use vault_core::driver::Driver;
-use vault_core::id::{ENTROPY_BYTES, ObjectId};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
-use vault_core::state::State;
-use vault_core::template::{Template, TemplateError};
-use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 
 use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
 use crate::os::entropy;

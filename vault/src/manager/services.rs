@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vault_core::access::{Kind, Verb};
-use vault_core::command::{Action, TaskChange, UpdateService};
-use vault_core::id::NodeId;
-use vault_core::id::ServiceId;
-use vault_core::limits::TASK_CHANGES_MAX;
-use vault_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
-use vault_core::task::TaskState;
-use vault_core::volume::{VolumeReport, refuse_false_volume};
+use coffer_core::access::{Kind, Verb};
+use coffer_core::command::{Action, TaskChange, UpdateService};
+use coffer_core::id::{NodeId, ServiceId};
+use coffer_core::limits::TASK_CHANGES_MAX;
+use coffer_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
+use coffer_core::task::TaskState;
+use coffer_core::volume::{VolumeReport, refuse_false_volume};
 
 use super::{CallError, Changed, Manager, RequestContext};
 use crate::os::entropy;

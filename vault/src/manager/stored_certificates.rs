@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::health::StoredCertificate;
+use coffer_core::id::ObjectId;
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
+use coffer_pki::validity::Validity;
 use parking_lot::Mutex;
-use pki::validity::Validity;
-use vault_core::health::StoredCertificate;
-use vault_core::id::ObjectId;
-use vault_core::state::State;
-use vault_core::versioned::Class;
 
 /// Of each object whose current version has one.
 #[derive(Default)]

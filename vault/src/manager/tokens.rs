@@ -1,11 +1,11 @@
 //! Join tokens beside the two standing ones, as operators ask for them.
 
-use pki::token::{JoinToken, RootDigest, TokenSecret};
-use vault_core::command::{Action, ObjectKind, Refusal};
-use vault_core::id::{NodeId, TokenId};
-use vault_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
-use vault_core::node::Role;
-use vault_core::token::{NewToken, Purpose, TokenDigest};
+use coffer_core::command::{Action, ObjectKind, Refusal};
+use coffer_core::id::{NodeId, TokenId};
+use coffer_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
+use coffer_core::node::Role;
+use coffer_core::token::{NewToken, Purpose, TokenDigest};
+use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use zeroize::Zeroizing;
 
 use super::{CallError, Changed, Manager, RequestContext};

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use coffer_core::places::LimitKey;
+use coffer_core::state::COST_MAX;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use vault_core::places::LimitKey;
-use vault_core::state::COST_MAX;
 
 use crate::os::per_key::PerKey;
 
@@ -49,12 +49,12 @@ impl Drop for Turn {
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::access::Caller;
+    use coffer_core::command::Actor;
+    use coffer_core::name::SecretName;
+    use coffer_core::seal::Plaintext;
+    use coffer_core::versioned::Class;
     use futures_util::FutureExt as _;
-    use vault_core::access::Caller;
-    use vault_core::command::Actor;
-    use vault_core::name::SecretName;
-    use vault_core::seal::Plaintext;
-    use vault_core::versioned::Class;
 
     use super::*;
     use crate::manager::{CallError, NewSecret, RequestContext, access};
@@ -71,8 +71,8 @@ mod tests {
         let create = |name| {
             let config = NewSecret {
                 name: SecretName::parse(name).unwrap(),
-                labels: vault_core::labels::Labels::default(),
-                limit: vault_core::versioned::VersionLimit::default(),
+                labels: coffer_core::labels::Labels::default(),
+                limit: coffer_core::versioned::VersionLimit::default(),
                 is_template: false,
                 driver: None,
                 value: Plaintext::new(vec![0; 600_000]),

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pki::identity::Claim;
-use pki::pem::pem_to_der;
-use vault_core::clocks::Difference;
-use vault_core::health::{Facts, ManagerFacts, Warning};
-use vault_core::id::NodeId;
-use vault_core::node::{Node, NodeStatus};
-use vault_core::roster::Roster;
-use vault_core::schedule::{ServiceTroubles, troubles};
-use vault_core::state::{DeliveryTroubles, State};
+use coffer_core::clocks::Difference;
+use coffer_core::health::{Facts, ManagerFacts, Warning};
+use coffer_core::id::NodeId;
+use coffer_core::node::{Node, NodeStatus};
+use coffer_core::roster::Roster;
+use coffer_core::schedule::{ServiceTroubles, troubles};
+use coffer_core::state::{DeliveryTroubles, State};
+use coffer_pki::identity::Claim;
+use coffer_pki::pem::pem_to_der;
 
 use crate::client::peers::Report;
 use crate::manager::Manager;

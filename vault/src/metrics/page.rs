@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vault_core::feature::Level;
-use vault_core::health::warnings;
-use vault_core::node::NodeStatus;
-use vault_core::versioned::Class;
+use coffer_core::feature::Level;
+use coffer_core::health::warnings;
+use coffer_core::node::NodeStatus;
+use coffer_core::versioned::Class;
 
 use super::cluster_health::{ClusterHealth, Seen};
 use super::text::{Family, Labels, Text, number};

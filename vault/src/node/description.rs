@@ -1,9 +1,9 @@
 //! What this node says of itself: as a worker when it comes, as a manager where it is.
 
-use vault_core::command::ManagerPlace;
-use vault_core::feature::Level;
-use vault_core::labels::Labels;
-use vault_core::node::{Described, Machine};
+use coffer_core::command::ManagerPlace;
+use coffer_core::feature::Level;
+use coffer_core::labels::Labels;
+use coffer_core::node::{Described, Machine};
 
 use super::Daemon;
 use crate::os::hostname;

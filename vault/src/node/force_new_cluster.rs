@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_core::time::Timestamp;
 use tokio::time::{Instant, sleep};
-use vault_core::peer_set::{Exclusion, ProbeReply, exclusion};
-use vault_core::time::Timestamp;
 
 use super::{CallError, Daemon};
 use crate::manager::{Manager, ManagerError};

@@ -8,23 +8,23 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::csr::{Fresh, MakeError};
-use pki::identity::{Claim, IdentityError, verify_chain};
-use pki::leaf::Role;
-use pki::pem::{PemError, pem_to_der};
-use pki::public::KeyDigest;
-use pki::rollover;
-use pki::token::{JoinToken, RootDigest, TokenError};
+use coffer_core::command::ManagerPlace;
+use coffer_core::id::{ClusterId, IdError, NodeId};
+use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
+use coffer_core::manager_list::{ListedManager, Remembered};
+use coffer_core::node::Availability;
+use coffer_memory::GuardError;
+use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::identity::{Claim, IdentityError, verify_chain};
+use coffer_pki::leaf::Role;
+use coffer_pki::pem::{PemError, pem_to_der};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover;
+use coffer_pki::token::{JoinToken, RootDigest, TokenError};
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use vault_core::command::ManagerPlace;
-use vault_core::id::{ClusterId, IdError, NodeId};
-use vault_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
-use vault_core::manager_list::{ListedManager, Remembered};
-use vault_core::node::Availability;
-use vault_memory::GuardError;
 use zeroize::Zeroizing;
 
 use crate::agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
@@ -36,13 +36,11 @@ use crate::manager::{self, CLUSTER, DRAFT, Files, Limits, Manager, ManagerError}
 use crate::os::{clock, entropy};
 use crate::storage::diskkey::DiskKey;
 use crate::storage::folder::{Folder, replace};
-use crate::storage::home;
 use crate::storage::keyring::Keyring;
-use crate::storage::managers;
 use crate::storage::node::Membership;
 use crate::storage::peer::PeerKeys;
-use crate::storage::rollovers;
 use crate::storage::worker::Peer;
+use crate::storage::{home, managers, rollovers};
 use crate::tls::{self, Credentials, Tls, TlsError, dial_once, dial_shown};
 
 /// A worker has no number in Raft; managers' begin with 1.
@@ -98,7 +96,7 @@ pub enum JoinError {
     #[error(transparent)]
     Request(#[from] MakeError),
     #[error(transparent)]
-    Key(#[from] pki::key::KeyError),
+    Key(#[from] coffer_pki::key::KeyError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("no memory for keys")]

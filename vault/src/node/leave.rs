@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use coffer_core::command::{Action, NodeUpdate, Refusal};
+use coffer_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
+use coffer_core::node::{NodeStatus, Role};
+use coffer_core::peer_set::ProbeReply;
+use coffer_core::roster::{Obstacle, has_majority};
 use tokio::time::{sleep, timeout};
-use vault_core::command::{Action, NodeUpdate, Refusal};
-use vault_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
-use vault_core::node::{NodeStatus, Role};
-use vault_core::peer_set::ProbeReply;
-use vault_core::roster::{Obstacle, has_majority};
 
 use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
+use coffer_core::unlock::{KeyTextError, UnlockKey};
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
-use vault_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
-use vault_core::unlock::{KeyTextError, UnlockKey};
 use zeroize::Zeroizing;
 
 use super::{CallError, Daemon};

@@ -1,9 +1,9 @@
 //! What an operator does to nodes.
 
-use vault_core::command::{Action, NodeUpdate, Refusal};
-use vault_core::labels::Labels;
-use vault_core::node::{Availability, Node, Role};
-use vault_core::seat::Demotion;
+use coffer_core::command::{Action, NodeUpdate, Refusal};
+use coffer_core::labels::Labels;
+use coffer_core::node::{Availability, Node, Role};
+use coffer_core::seat::Demotion;
 
 use super::roles::RoleChange;
 use super::{CallError, Daemon};

@@ -11,7 +11,7 @@ use crate::recovery::backup::{Contents, Header};
 pub struct Restored {
     /// What the backup said of itself.
     pub header: Header,
-    pub node_id: vault_core::id::NodeId,
+    pub node_id: coffer_core::id::NodeId,
     pub recovery_epoch: u32,
     /// The pending unlock key, if the backup had autolock on.
     pub locked: Option<Locked>,

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use pki::leaf;
-use tokio::time::{Instant, sleep};
-use vault_core::id::NodeId;
-use vault_core::node::{NodeStatus, Role};
+use coffer_core::id::NodeId;
+use coffer_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
-use vault_core::roster::Obstacle;
+use coffer_core::planted::{self, Bug};
+use coffer_core::roster::Obstacle;
+use coffer_pki::leaf;
+use tokio::time::{Instant, sleep};
 
 use super::{CallError, Daemon};
 use crate::manager::Manager;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
+use coffer_core::stamp::{Readings, Stamped, Stamper, Verdict};
+use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
-use vault_core::stamp::{Readings, Stamped, Stamper, Verdict};
-use vault_core::time::Timestamp;
 
 use super::simulation;
 

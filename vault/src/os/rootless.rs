@@ -1,7 +1,6 @@
 //! Running as an ordinary user: as root of a user namespace of its own.
 
-use std::fs;
-use std::io;
+use std::{fs, io};
 
 /// Why there is no user namespace. The text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +17,8 @@ pub(crate) fn enter() -> Result<(), RootlessError> {
 
 fn enter_namespaces() -> io::Result<()> {
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    vault_memory::sys::unshare_user()?;
-    vault_memory::sys::unshare_mounts()?;
+    coffer_memory::sys::unshare_user()?;
+    coffer_memory::sys::unshare_mounts()?;
     fs::write("/proc/self/setgroups", "deny")?;
     fs::write("/proc/self/uid_map", format!("0 {uid} 1"))?;
     fs::write("/proc/self/gid_map", format!("0 {gid} 1"))

@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use vault_core::id::ClusterId;
-use vault_core::manager_list::ListedManager;
-use vault_core::seal::DataKey;
+use coffer_core::id::ClusterId;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::seal::DataKey;
 
 use super::CodecError;
 use super::machine::{Reading, View, push_records, write_snapshot};

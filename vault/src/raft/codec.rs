@@ -19,18 +19,18 @@ mod token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::driver::DriverNameError;
+use coffer_core::feature::Level;
+use coffer_core::id::IdError;
+use coffer_core::labels::LabelsError;
+use coffer_core::name::{NameError, TargetError};
+use coffer_core::seal::KeyDigest;
+use coffer_core::versioned::{VersionLabelError, VersionLimitError};
+use coffer_proto::bound::{self, BoundError};
+use coffer_proto::stored;
+use coffer_service_spec::message::MessageError;
 use prost::Message;
 use prost::bytes::Buf;
-use proto::bound::{self, BoundError};
-use proto::stored;
-use service_spec::message::MessageError;
-use vault_core::driver::DriverNameError;
-use vault_core::feature::Level;
-use vault_core::id::IdError;
-use vault_core::labels::LabelsError;
-use vault_core::name::{NameError, TargetError};
-use vault_core::seal::KeyDigest;
-use vault_core::versioned::{VersionLabelError, VersionLimitError};
 
 use super::types::{Member, Membership, Payload, Proposal};
 

@@ -1,7 +1,7 @@
 //! How Raft is set up: its times, and what it must leave to others.
 
+use coffer_core::id::ClusterId;
 use openraft::{Config, SnapshotPolicy};
-use vault_core::id::ClusterId;
 
 use crate::os::simulation::simulation;
 

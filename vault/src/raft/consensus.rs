@@ -6,21 +6,21 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::command::{Command, Outcome};
+use coffer_core::feature::Level;
+use coffer_core::id::ClusterId;
+use coffer_core::limits::LEADER_SILENT_MS;
+use coffer_core::manager_list::ListedManager;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_core::request::RequestId;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use vault_core::command::{Command, Outcome};
-use vault_core::feature::Level;
-use vault_core::id::ClusterId;
-use vault_core::limits::LEADER_SILENT_MS;
-use vault_core::manager_list::ListedManager;
-#[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
-use vault_core::request::RequestId;
-use vault_core::state::State;
-use vault_core::time::Timestamp;
 
 use super::config::config;
 use super::deadline::{PATIENCE, end};
@@ -173,7 +173,7 @@ impl Consensus {
         let house =
             House { raft: raft.clone(), log, segment_bytes, unapplied, views: views.clone() };
         tokio::spawn(keep_house(house));
-        vault_memory::sys::release_free_memory();
+        coffer_memory::sys::release_free_memory();
         let gather = Gather::start(raft.clone());
         let stamps = Arc::new(Stamps::default());
         let door = Door {

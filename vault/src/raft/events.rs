@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use coffer_core::event::Event;
+use coffer_core::limits::{EVENT_TEXT_BYTES_KEPT, EVENTS_KEPT};
+use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vault_core::event::Event;
-use vault_core::limits::{EVENT_TEXT_BYTES_KEPT, EVENTS_KEPT};
-use vault_core::time::Timestamp;
 
 /// Events that are no longer remembered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,10 +130,11 @@ impl Events {
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::command::ObjectKind;
+    use coffer_core::event::EventAction;
+    use coffer_core::id::ObjectId;
+
     use super::*;
-    use vault_core::command::ObjectKind;
-    use vault_core::event::EventAction;
-    use vault_core::id::ObjectId;
 
     fn event(index: u64) -> Event {
         Event {

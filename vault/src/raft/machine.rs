@@ -1,30 +1,27 @@
 //! openraft's state machine, over ours: applies entries, publishes views, writes and reads snapshots.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
+use coffer_core::attribution::Attribution;
+use coffer_core::command::{Action, Actor, Applied, Command, Outcome};
+use coffer_core::event::{Change, Event, EventAction};
+use coffer_core::id::{ClusterId, ObjectId};
+use coffer_core::peer_set::MemberList;
+use coffer_core::pending_actions::PendingActions;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{Bug, on};
+use coffer_core::seal::{DataKey, Epoch};
+use coffer_core::state::{COST_MAX, Restoring, State};
+use coffer_core::versioned::Versioned;
+use coffer_proto::stored;
+use coffer_proto::stored::snapshot_record::Record;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use prost::Message;
-use proto::stored::{self, snapshot_record::Record};
 use tokio::sync::watch;
-use vault_core::attribution::Attribution;
-use vault_core::command::Action;
-use vault_core::command::{Actor, Applied, Command, Outcome};
-use vault_core::event::Change;
-use vault_core::event::{Event, EventAction};
-use vault_core::id::ClusterId;
-use vault_core::id::ObjectId;
-use vault_core::peer_set::MemberList;
-use vault_core::pending_actions::PendingActions;
-#[cfg(debug_assertions)]
-use vault_core::planted::{Bug, on};
-use vault_core::seal::{DataKey, Epoch};
-use vault_core::state::{COST_MAX, Restoring, State};
-use vault_core::versioned::Versioned;
 
 use super::codec::{self, CodecError};
 use super::events::Events;
@@ -32,8 +29,7 @@ use super::types::{
     Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list, position,
 };
 use crate::audit::{self, Audit, Removed};
-use crate::os::entropy;
-use crate::os::simulation;
+use crate::os::{entropy, simulation};
 use crate::storage::folder::{self, FileReader, Folder};
 use crate::storage::keyring::Keyring;
 use crate::storage::keys::Keys;

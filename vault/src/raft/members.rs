@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
 use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Raft, ServerState};
 use tokio::time::sleep;
-use vault_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
-use vault_core::manager_list::ListedManager;
-use vault_core::node::KeyPin;
 
 use super::machine::Machine;
 use super::types::{Member, StoredMembership, Types, member_list};

@@ -4,14 +4,14 @@
 use std::io;
 use std::sync::Arc;
 
+use coffer_core::command::{Action, Command, Outcome};
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::seat::SeatChange;
+use coffer_core::time::Timestamp;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use vault_core::command::{Action, Command, Outcome};
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::manager_list::ListedManager;
-use vault_core::node::KeyPin;
-use vault_core::seat::SeatChange;
-use vault_core::time::Timestamp;
 
 use super::machine::{Done, Machine, Shelf, View, write_view};
 use super::start_error::StartError;

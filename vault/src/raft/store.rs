@@ -8,12 +8,12 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-#[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
 
 use super::codec::{CodecError, decode_payload, encode_payload};
 use super::types::{Entry, LogId, Types, Vote, log_id, position};

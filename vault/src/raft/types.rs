@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use vault_core::command::{Command, Outcome};
-use vault_core::id::NodeId;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::KeyPin;
-use vault_core::peer_set::MemberList;
+use coffer_core::command::{Command, Outcome};
+use coffer_core::id::NodeId;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::MemberList;
 
 use crate::storage::log::Position;
 

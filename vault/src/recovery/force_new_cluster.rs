@@ -3,19 +3,20 @@
 //! Everything is made in a draft beside the cluster's folder; the two then change places in one step. The
 //! recovery epoch goes up with it: whoever comes back from before is refused by every call, for ever.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
+use coffer_core::peer_set::MemberList;
+use coffer_core::recovery::next_epoch;
+use coffer_core::time::Timestamp;
+use coffer_core::unlock::UnlockKey;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use vault_core::peer_set::MemberList;
-use vault_core::recovery::next_epoch;
-use vault_core::time::Timestamp;
-use vault_core::unlock::UnlockKey;
 
-use crate::manager::{AUDIT, AUDIT_MARK, CLUSTER, DRAFT, Files, LOG, LOG_MARK, Limits, Manager};
-use crate::manager::{CallError, ManagerError, remove_draft};
+use crate::manager::{
+    AUDIT, AUDIT_MARK, CLUSTER, CallError, DRAFT, Files, LOG, LOG_MARK, Limits, Manager,
+    ManagerError, remove_draft,
+};
 use crate::os::clock;
 use crate::raft::{StartError, Store};
 use crate::storage::folder::{Folder, RealFolder};
@@ -43,7 +44,7 @@ pub enum ForceNewClusterError {
     #[error("cannot write the cluster's files anew")]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Key(#[from] pki::key::KeyError),
+    Key(#[from] coffer_pki::key::KeyError),
     #[error(transparent)]
     Manager(#[from] ManagerError),
     #[error(transparent)]

@@ -6,12 +6,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use vault_core::cluster::Cluster;
-use vault_core::id::NodeId;
-use vault_core::node::Role;
-use vault_core::recovery::next_epoch;
-use vault_core::seal::{self, OpenError};
-use vault_memory::GuardError;
+use coffer_core::cluster::Cluster;
+use coffer_core::id::NodeId;
+use coffer_core::node::Role;
+use coffer_core::recovery::next_epoch;
+use coffer_core::seal::{self, OpenError};
+use coffer_memory::GuardError;
 
 use super::backup::Contents;
 use crate::manager::admission::{AdmitError, IssueError};

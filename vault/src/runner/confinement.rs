@@ -8,14 +8,13 @@ mod hierarchy;
 
 use std::path::{Path, PathBuf};
 
-use vault_core::limits::{TASK_PIDS_DEFAULT, TASKS_MEMORY_LEFT_BYTES};
-use vault_core::service::Limits;
+use coffer_core::limits::{TASK_PIDS_DEFAULT, TASKS_MEMORY_LEFT_BYTES};
+use coffer_core::service::Limits;
 
+use super::seccomp;
 pub use group::Group;
 pub(super) use group::{GroupError, Setting};
 use hierarchy::{Controller, Hierarchy};
-
-use super::seccomp;
 
 /// The usual period of the kernel's scheduler, in microseconds; it takes quotas from a hundredth of it on.
 const CPU_PERIOD_US: u64 = 100_000;

@@ -1,10 +1,10 @@
 //! The messages between the daemon, a task's helper and the first process of its namespace. Small,
 //! each in one datagram; the described task itself travels as a descriptor beside the first.
 
-use proto::processes as wire;
-use proto::processes::launch_report::Told;
-use proto::processes::launch_request::Asked;
-use proto::processes::task_end::End;
+use coffer_proto::processes as wire;
+use coffer_proto::processes::launch_report::Told;
+use coffer_proto::processes::launch_request::Asked;
+use coffer_proto::processes::task_end::End;
 
 use super::error::{Failure, Step};
 use super::limits::SUBJECT_BYTES_MAX;

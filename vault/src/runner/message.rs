@@ -1,7 +1,7 @@
 //! Messages between processes of this node, as bytes. One that another version wrote may say more than this one knows.
 
+use coffer_proto::bound::{self, Bounded};
 use prost::Message;
-use proto::bound::{self, Bounded};
 use thiserror::Error;
 
 /// Bytes that are no message, or one without what it is about.
@@ -34,7 +34,8 @@ pub(crate) fn decode<M: Message + Bounded + Default>(bytes: &[u8]) -> Result<M, 
 
 #[cfg(test)]
 mod tests {
-    use proto::processes::{self as wire, launch_request::Asked};
+    use coffer_proto::processes as wire;
+    use coffer_proto::processes::launch_request::Asked;
 
     use super::*;
 

@@ -7,8 +7,8 @@ use std::io::{Read, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use proto::processes as wire;
-use proto::processes::launch_spec::User;
+use coffer_proto::processes as wire;
+use coffer_proto::processes::launch_spec::User;
 use thiserror::Error;
 
 use super::confinement::{Confinement, Group, Setting};

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coffer_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
+use coffer_memory::{GuardError, Guarded};
 use ring::hmac;
-use vault_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
-use vault_memory::{GuardError, Guarded};
 use zeroize::Zeroizing;
 
 use super::seal::{FileError, Form, array, open_file, seal_file};
@@ -191,8 +191,9 @@ fn exposed(key: &Guarded) -> &[u8; KEY_BYTES] {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use static_assertions::assert_not_impl_any;
+
+    use super::*;
 
     assert_not_impl_any!(Keyring: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 

@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
 #[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
-use vault_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
-use vault_memory::GuardError;
+use coffer_core::planted::{self, Bug};
+use coffer_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
+use coffer_memory::GuardError;
+use parking_lot::{Mutex, RwLock};
 use zeroize::Zeroizing;
 
 use super::diskkey::DiskKey;

@@ -2,7 +2,7 @@
 //!
 //! Body of the file: cluster ID 25 | node ID 25 | raft ID u64 | recovery epoch u32.
 
-use vault_core::id::{ClusterId, NodeId};
+use coffer_core::id::{ClusterId, NodeId};
 
 use super::seal::{FileError, Form, array, open_file, seal_file};
 

@@ -4,11 +4,11 @@
 //! (empty if there is none), the rollovers, and the index (u64) and members of the membership that
 //! the manager joined with.
 
-use pki::key::{KeyDocument, KeyError, SigningKey};
-use pki::public::KeyDigest;
-use pki::rollover::{ROLLOVERS_MAX, Rollover};
-use vault_core::node::KeyPin;
-use vault_core::peer_set::MemberList;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::MemberList;
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use zeroize::Zeroizing;
 
 use super::node::Membership;
@@ -113,9 +113,9 @@ impl PeerKeys {
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::id::{ClusterId, NodeId};
+    use coffer_core::manager_list::ListedManager;
     use static_assertions::assert_not_impl_any;
-    use vault_core::id::{ClusterId, NodeId};
-    use vault_core::manager_list::ListedManager;
 
     use super::*;
 
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!((pins(&read), &read.joined), (pins(&keys), &keys.joined));
         let [old, new] = [first, read.current.pin()].map(|pin| KeyDigest::from_bytes(pin.0));
         let names = (cluster.as_str(), node.as_str());
-        assert!(pki::rollover::follow(&[old], &read.rollovers, names, new));
+        assert!(coffer_pki::rollover::follow(&[old], &read.rollovers, names, new));
         assert!(PeerKeys::parse(&[1; 32], b"another node", &file).is_err());
         for at in 0..file.len() {
             let mut altered = file.clone();

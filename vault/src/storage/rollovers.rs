@@ -1,4 +1,4 @@
-//! The signatures by which each of this node's keys vouches for the next (`pki::rollover`). They
+//! The signatures by which each of this node's keys vouches for the next (`coffer_pki::rollover`). They
 //! are public, so the file is not encrypted. It is kept across promotions and demotions, so that a
 //! worker that missed both still recognizes this node.
 //!
@@ -6,8 +6,8 @@
 
 use std::io;
 
-use pki::key::{KeyError, SigningKey};
-use pki::rollover::{ROLLOVERS_MAX, Rollover};
+use coffer_pki::key::{KeyError, SigningKey};
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 
 use super::folder::{Folder, replace};
 use super::node::Membership;
@@ -67,8 +67,8 @@ pub fn parse(file: &[u8]) -> Vec<Rollover> {
 
 #[cfg(test)]
 mod tests {
-    use pki::key::KeyDocument;
-    use pki::public::KeyDigest;
+    use coffer_pki::key::KeyDocument;
+    use coffer_pki::public::KeyDigest;
 
     use super::*;
 

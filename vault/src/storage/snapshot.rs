@@ -11,10 +11,10 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use coffer_core::id::ClusterId;
+use coffer_core::seal::{DataKey, Epoch};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
-use vault_core::id::ClusterId;
-use vault_core::seal::{DataKey, Epoch};
 
 use super::folder::{Folder, StoredFile};
 use super::keyring::Keyring;

@@ -9,9 +9,9 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use coffer_core::limits::{DISK_HANGS_AFTER, DISK_LOST_AFTER};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use vault_core::limits::{DISK_HANGS_AFTER, DISK_LOST_AFTER};
 
 use crate::os::counters::Histogram;
 use crate::os::simulation;

@@ -3,12 +3,12 @@
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 
-use proto::processes::{self as wire, supervisor_message::Said};
+use coffer_proto::processes as wire;
+use coffer_proto::processes::supervisor_message::Said;
 use rustix::io::Errno;
 
-use crate::runner::DecodeError;
 use crate::runner::channel::{self, Wait};
-use crate::runner::message;
+use crate::runner::{DecodeError, message};
 
 /// A word, either way.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use pki::pem::SYSTEM_BUNDLES;
+use coffer_pki::pem::SYSTEM_BUNDLES;
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::limits::{DIAL_MS_MAX, DIAL_PAUSE_MS, HANDSHAKE_MS_MAX};
+use coffer_pki::identity::Claim;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use pki::identity::Claim;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncReadExt;
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
-use vault_core::limits::{DIAL_MS_MAX, DIAL_PAUSE_MS, HANDSHAKE_MS_MAX};
 
 use super::cork::Corked;
 use crate::os::simulation::Wire;

@@ -6,16 +6,16 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use coffer_core::id::NodeId;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::PeerSet;
 use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
-use vault_core::id::NodeId;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::KeyPin;
-use vault_core::peer_set::PeerSet;
 
 use super::Tls;
 use super::dial::{Connected, Pace, connect, endpoint, single_channel};
@@ -236,7 +236,7 @@ async fn handshake(
 
 #[cfg(test)]
 mod tests {
-    use vault_core::peer_set::MemberList;
+    use coffer_core::peer_set::MemberList;
 
     use super::*;
 

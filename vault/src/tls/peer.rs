@@ -1,7 +1,7 @@
 //! Who is at the other end of a connection to the node port.
 
-use pki::identity::Claim;
-use vault_core::node::KeyPin;
+use coffer_core::node::KeyPin;
+use coffer_pki::identity::Claim;
 
 /// What the other side proved.
 #[derive(Clone, Debug)]

@@ -7,7 +7,8 @@
 use std::io;
 use std::sync::Arc;
 
-use pki::public::PublicKey;
+use coffer_core::node::KeyPin;
+use coffer_pki::public::PublicKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::verify_tls13_signature_with_raw_key;
@@ -22,7 +23,6 @@ use rustls::{
     ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme,
 };
-use vault_core::node::KeyPin;
 
 use super::verifier::algorithms;
 use super::{ALPN, provider};

@@ -1,11 +1,11 @@
-//! Who is believed in a handshake. The rules are `pki::identity`'s, which looks at more than rustls does: at the root's
+//! Who is believed in a handshake. The rules are `coffer_pki::identity`'s, which looks at more than rustls does: at the root's
 //! end, and at what a certificate is for.
 
 use std::sync::Arc;
 
+use coffer_pki::identity::{Claim, IdentityError, Role, verify_chain_denying};
+use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
-use pki::identity::{Claim, IdentityError, Role, verify_chain_denying};
-use pki::public::KeyDigest;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature};

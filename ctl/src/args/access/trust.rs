@@ -2,15 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::Subcommand;
-use pki::url::HttpsUrl;
-use vault_core::access::IssuerKind;
-use vault_core::access::IssuerName;
-use vault_core::access::Names;
-use vault_core::access::Network;
-use vault_core::access::Role;
-use vault_core::access::SubjectName;
+use clap::{Args, Subcommand};
+use coffer_core::access::{IssuerKind, IssuerName, Names, Network, Role, SubjectName};
+use coffer_pki::url::HttpsUrl;
 
 use super::EndArgs;
 use crate::args::ListArgs;

@@ -1,11 +1,9 @@
 //! Who gains and loses what, as people and scripts read it.
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::words;
-use crate::client::Effect;
-use crate::client::Sample;
+use crate::client::{Effect, Sample};
 use crate::human;
 
 /// `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.

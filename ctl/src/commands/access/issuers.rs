@@ -2,28 +2,19 @@
 
 use std::path::Path;
 
-use pki::jwt::KeySet;
-use vault_core::access::IssuerKind;
-use vault_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_core::access::IssuerKind;
+use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_pki::jwt::KeySet;
 
-use crate::args::trust::AddIssuerArgs;
-use crate::args::trust::IssuerCommand;
-use crate::client::Client;
-use crate::client::Issuer;
-use crate::client::ListedIssuer;
+use crate::args::trust::{AddIssuerArgs, IssuerCommand};
+use crate::client::{Client, Issuer, ListedIssuer};
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;
-use crate::out;
-use crate::plaintext;
+use crate::{out, plaintext};
 
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
@@ -92,7 +83,7 @@ fn read_ca(file: &Path) -> Result<String, Failure> {
             file.display()
         ))
     };
-    pki::pem::pem_to_der(&pem).map_err(wrong)?;
+    coffer_pki::pem::pem_to_der(&pem).map_err(wrong)?;
     Ok(pem)
 }
 

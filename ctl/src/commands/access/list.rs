@@ -1,29 +1,17 @@
 //! `coffer access ls`, `inspect` and `who`: what the managers let the caller see of others' rights.
 
-use serde_json::Value;
-use serde_json::json;
-use vault_core::access::SubjectName;
+use coffer_core::access::SubjectName;
+use serde_json::{Value, json};
 
 use super::words;
-use crate::args::ListArgs;
-use crate::args::RightArgs;
-use crate::client::Client;
-use crate::client::RightHolder;
-use crate::client::Subject;
-use crate::clock;
-use crate::exit;
-use crate::exit::Failure;
+use crate::args::{ListArgs, RightArgs};
+use crate::client::{Client, RightHolder, Subject};
+use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::human;
 use crate::inspect::Shape;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;
-use crate::out;
+use crate::{clock, human, out};
 
 const SUBJECT_COLUMNS: &[Column] = &[
     shown("Name", "NAME"),

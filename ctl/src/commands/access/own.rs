@@ -1,15 +1,11 @@
 //! `coffer whoami` and `can-i`: what the managers take the caller for, and why they would say yes or no.
 
-use serde_json::Value;
-use serde_json::json;
-use vault_core::access::Kind;
-use vault_core::access::Verb;
+use coffer_core::access::{Kind, Verb};
+use serde_json::{Value, json};
 
 use super::words;
 use crate::args::CanIArgs;
-use crate::client::CanIResponse;
-use crate::client::Client;
-use crate::client::WhoAmIResponse;
+use crate::client::{CanIResponse, Client, WhoAmIResponse};
 use crate::context::LOCAL;
 use crate::exit::Failure;
 use crate::host::Host;

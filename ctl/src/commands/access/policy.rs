@@ -1,33 +1,22 @@
 //! `coffer access export`, `plan`, `apply` and `test`. A file is read and tested here; the managers compare it with the cluster.
 
 use std::fs::File;
-use std::io;
-use std::io::IsTerminal as _;
-use std::io::Read as _;
+use std::io::{self, IsTerminal as _, Read as _};
 use std::path::Path;
 
-use serde_json::Value;
-use serde_json::json;
-use vault_core::access::LineError;
-use vault_core::access::Names;
-use vault_core::access::PolicyFile;
-use vault_core::limits::POLICY_FILE_BYTES_MAX;
-use vault_core::time::Timestamp;
+use coffer_core::access::{LineError, Names, PolicyFile};
+use coffer_core::limits::POLICY_FILE_BYTES_MAX;
+use coffer_core::time::Timestamp;
+use serde_json::{Value, json};
 
-use super::AccessError;
-use super::count;
-use super::effects;
+use super::{AccessError, count, effects};
 use crate::args::PolicyCommand;
-use crate::client::Client;
-use crate::client::FactChange;
-use crate::client::PolicyPlan;
-use crate::clock;
+use crate::client::{Client, FactChange, PolicyPlan};
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
 use crate::lines::LineFormat;
-use crate::out;
+use crate::{clock, human, out};
 
 /// The cluster differs from the file, or a test does not hold.
 const CODE_DIFFERS: u8 = 2;

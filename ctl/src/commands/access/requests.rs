@@ -1,32 +1,20 @@
 //! `coffer access request`, `requests`, `approve`, `deny` and `withdraw`.
 
-use std::io;
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 
-use vault_core::access::Verdict;
-use vault_core::id::ObjectId;
-use vault_core::time::lifetime;
+use coffer_core::access::Verdict;
+use coffer_core::id::ObjectId;
+use coffer_core::time::lifetime;
 
-use super::AccessError;
-use super::effects;
-use super::words;
-use crate::args::ListArgs;
-use crate::args::RequestArgs;
-use crate::args::RequestCommand;
-use crate::client::AccessRequest;
-use crate::client::Client;
+use super::{AccessError, effects, words};
+use crate::args::{ListArgs, RequestArgs, RequestCommand};
+use crate::client::{AccessRequest, Client};
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;
-use crate::out;
+use crate::{human, out};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),

@@ -1,8 +1,6 @@
 //! `coffer access roles`: the table that the managers decide by.
 
-use vault_core::access::Kind;
-use vault_core::access::Role;
-use vault_core::access::Verb;
+use coffer_core::access::{Kind, Role, Verb};
 
 use crate::table;
 

@@ -1,47 +1,24 @@
 //! `coffer access trust` and `token`: how pipelines and other programs are let in.
 
-use std::io;
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 
-use vault_core::access::IssuerKind;
-use vault_core::access::JwtLogin;
-use vault_core::access::Kind;
-use vault_core::access::Names;
-use vault_core::access::Verb;
+use coffer_core::access::{IssuerKind, JwtLogin, Kind, Names, Verb};
 use zeroize::Zeroizing;
 
-use super::confirm_all_names;
-use super::fitting;
-use super::issuers;
-use super::words;
+use super::{confirm_all_names, fitting, issuers, words};
 use crate::args::ListArgs;
-use crate::args::trust::AccessTokenCommand;
-use crate::args::trust::CreateAccessTokenArgs;
-use crate::args::trust::ProgramArgs;
-use crate::args::trust::TrustArgs;
-use crate::args::trust::TrustCommand;
-use crate::client;
-use crate::client::AccessToken;
-use crate::client::AddedLogin;
-use crate::client::Client;
-use crate::client::IdentityChange;
-use crate::client::NewLogin;
-use crate::client::NewWay;
-use crate::client::Subject;
-use crate::clock;
-use crate::commands::login::JWT_VARIABLE;
-use crate::commands::login::POD_FOLDER;
-use crate::exit;
-use crate::exit::Failure;
+use crate::args::trust::{
+    AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
+};
+use crate::client::{
+    self, AccessToken, AddedLogin, Client, IdentityChange, NewLogin, NewWay, Subject,
+};
+use crate::commands::login::{JWT_VARIABLE, POD_FOLDER};
+use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::shown;
+use crate::listing::{Column, Format, Listing, Row, shown};
 use crate::objects::Labels;
-use crate::out;
+use crate::{clock, human, out};
 
 const TOKEN_COLUMNS: &[Column] = &[
     shown("ID", "ID"),

@@ -1,7 +1,6 @@
 //! A binding as people and scripts read it.
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::client::Binding;
 use crate::human;

@@ -1,15 +1,11 @@
 //! One audit record as a line of the table, and as fields for `--format`. Calls and opens have the same of both.
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::client::audit::AuditObject;
-use crate::client::audit::AuditRecord;
-use crate::client::audit::outcome;
+use crate::client::audit::{AuditObject, AuditRecord, outcome};
 use crate::commands::service::SHORT_ID;
-use crate::human;
 use crate::limits::AUDIT_OBJECTS_SHOWN;
-use crate::out;
+use crate::{human, out};
 
 /// The user that managers record for whoever came over the network.
 const REMOTE_UID: u32 = u32::MAX - 1;

@@ -6,9 +6,8 @@ use crate::client::Client;
 use crate::client::audit::VerifiedLog;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
 use crate::lines::LineFormat;
-use crate::out;
+use crate::{human, out};
 
 /// Says what each log holds, and fails with what is wrong.
 pub(super) async fn verify(

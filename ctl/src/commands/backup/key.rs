@@ -1,24 +1,19 @@
 //! What a backup is sealed or opened with: from files, standard input or a prompt, into buffers that are wiped.
 
 use std::fs::File;
-use std::io;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use super::BackupError;
-use super::unreadable;
-use crate::args::BackupKeyArgs;
-use crate::args::SaveBackupArgs;
+use super::{BackupError, unreadable};
+use crate::args::{BackupKeyArgs, SaveBackupArgs};
 use crate::client::BackupKey;
 use crate::exit::Failure;
 use crate::limits::BACKUP_KEY_BYTES_MAX;
-use crate::plaintext::ReadError;
-use crate::plaintext::fill;
-use crate::prompt;
-use crate::prompt::PromptError;
+use crate::plaintext::{ReadError, fill};
+use crate::prompt::{self, PromptError};
 
 /// Opens a file; '-' is standard input, without the buffer of the standard library, which nobody would wipe.
 pub(super) fn open(path: &Path) -> io::Result<File> {

@@ -1,11 +1,9 @@
 //! `coffer backup keygen`: a key pair for backups. `cofferd` makes it, as it knows the format, and writes the private key straight
 //! into its file: it never passes here.
 
-use std::io;
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
-use std::process::Command;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use super::BackupError;
 use super::target::Target;

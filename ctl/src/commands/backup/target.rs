@@ -1,13 +1,9 @@
 //! Where a backup goes: a new file, which has its name only once all of it is on the disk, or standard output.
 
-use std::fs::File;
-use std::fs::OpenOptions;
-use std::io;
-use std::io::IsTerminal;
-use std::io::Write;
+use std::fs::{File, OpenOptions};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use super::BackupError;

@@ -1,12 +1,9 @@
 //! The directory of a throw-away cluster: for this user alone, with a name that nobody can guess.
 
-use std::fs;
-use std::fs::DirBuilder;
+use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
 
 use crate::chance;
 use crate::commands::dev::DevError;

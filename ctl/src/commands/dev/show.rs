@@ -2,31 +2,21 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-use tokio::time::sleep;
+use coffer_core::name::ServiceName;
+use coffer_core::service::{GivenFile, Grant, ServiceSpec, TaskSpec};
+use coffer_core::versioned::Class;
+use tokio::time::{Instant, sleep};
 
 use crate::args::SwarmSettingsArgs;
-use crate::chance;
-use crate::client::CallError;
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::commands::dev::DevError;
 use crate::commands::logs::Look;
 use crate::commands::versioned::rotate;
 use crate::exit::Failure;
 use crate::limits::POLL_EVERY;
-use crate::objects::LogLine;
-use crate::objects::Rotation;
-use crate::objects::Task;
-use crate::objects::TaskState;
-use crate::objects::Traits;
-use crate::out;
+use crate::objects::{LogLine, Rotation, Task, TaskState, Traits};
 use crate::plaintext::Plaintext;
-use vault_core::name::ServiceName;
-use vault_core::service::GivenFile;
-use vault_core::service::Grant;
-use vault_core::service::ServiceSpec;
-use vault_core::service::TaskSpec;
-use vault_core::versioned::Class;
+use crate::{chance, out};
 
 const SECRET: &str = "first-secret";
 const SERVICE: &str = "first-service";

@@ -1,8 +1,7 @@
 //! How the cluster stands, if a daemon of this machine says so.
 
 use super::{Finding, Grade};
-use crate::client::Client;
-use crate::client::StatusResponse;
+use crate::client::{Client, StatusResponse};
 use crate::commands::status::troubles;
 use crate::host::Host;
 

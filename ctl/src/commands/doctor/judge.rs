@@ -5,12 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Finding;
-use super::flushes::Flushes;
-use super::flushes::PATIENCE;
-use super::look::Entry;
-use super::look::Hidden;
-use super::look::Limit;
-use super::look::Port;
+use super::flushes::{Flushes, PATIENCE};
+use super::look::{Entry, Hidden, Limit, Port};
 
 /// The oldest supported kernel.
 const KERNEL_OLDEST: (u32, u32) = (5, 10);

@@ -1,18 +1,15 @@
 //! Looking: what the kernel and the file system say. Nothing is judged here, and nothing is left behind.
 
-use std::fs;
-use std::io;
-use std::net::SocketAddr;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use coffer_core::listeners::in_the_way;
 use rustix::fs::AtFlags;
 use rustix::io::Errno;
 use rustix::process::Resource;
-use vault_core::listeners::in_the_way;
 
 use crate::clock;
 
@@ -111,7 +108,7 @@ pub(super) fn core_pattern() -> Option<String> {
 
 /// Whether the clock is kept, and seconds since 1970.
 pub(super) fn clock() -> (Option<bool>, i64) {
-    (vault_memory::sys::clock_is_kept().ok(), clock::now_ns() / 1_000_000_000)
+    (coffer_memory::sys::clock_is_kept().ok(), clock::now_ns() / 1_000_000_000)
 }
 
 /// The directory itself, or the nearest one above it that is there.

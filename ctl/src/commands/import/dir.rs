@@ -1,20 +1,15 @@
 //! `import dir`: each regular file of a directory is a secret.
 
-use std::ffi::OsStr;
-use std::ffi::OsString;
-use std::fs;
-use std::fs::File;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::ResolveFlags;
-use rustix::fs::openat2;
+use coffer_core::versioned::Class;
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
-use super::target::Found;
-use super::target::Target;
+use super::target::{Found, Target};
 use crate::args::ImportArgs;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -22,7 +17,6 @@ use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
 use crate::objects::Labels;
 use crate::plaintext::Plaintext;
-use vault_core::versioned::Class;
 
 /// Why a directory gives nothing.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

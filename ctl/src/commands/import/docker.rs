@@ -1,22 +1,18 @@
 //! `import docker`: secrets and configs of a Docker Swarm that this machine is a manager of.
 
-use std::io;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 
-use super::engine::Engine;
-use super::engine::Listed;
-use super::one_time_service::OneTimeService;
-use super::one_time_service::ServiceError;
-use super::target::Found;
-use super::target::Target;
+use coffer_core::versioned::Class;
+
+use super::engine::{Engine, Listed};
+use super::one_time_service::{OneTimeService, ServiceError};
+use super::target::{Found, Target};
 use crate::args::ImportDockerArgs;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
-use crate::plaintext::Plaintext;
-use crate::plaintext::ReadError;
+use crate::plaintext::{Plaintext, ReadError};
 use crate::signals::Signals;
-use vault_core::versioned::Class;
 
 /// Secrets that one service mounts: what is read at once, some 50 MB at most, is in memory at once.
 const MOUNTED_MAX: usize = 100;

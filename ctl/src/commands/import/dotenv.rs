@@ -191,8 +191,7 @@ impl Content {
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Debug;
-    use std::fmt::Display;
+    use std::fmt::{Debug, Display};
 
     use static_assertions::assert_not_impl_any;
 

@@ -4,21 +4,15 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hyper::Method;
-use hyper::Request;
-use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
-use hyper::header::HOST;
-use hyper::header::USER_AGENT;
+use coffer_core::versioned::Class;
+use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Method, Request, StatusCode};
 use serde_json::Value;
 use tokio::net::UnixStream;
 use zeroize::Zeroizing;
 
+use crate::http::{self, HttpError};
 use crate::objects::Labels;
-use vault_core::versioned::Class;
-
-use crate::http;
-use crate::http::HttpError;
 
 /// The way to it.
 pub(super) struct Engine(PathBuf);

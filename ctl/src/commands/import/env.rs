@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::dotenv;
-use super::dotenv::DotenvError;
-use super::dotenv::Variable;
-use super::target::Found;
-use super::target::Target;
+use coffer_core::versioned::Class;
+
+use super::dotenv::{self, DotenvError, Variable};
+use super::target::{Found, Target};
 use super::value_of;
 use crate::args::ImportArgs;
 use crate::exit::Failure;
@@ -16,7 +15,6 @@ use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
 use crate::objects::Labels;
 use crate::plaintext;
-use vault_core::versioned::Class;
 
 /// What is to be known about a value that Compose would have filled in.
 const VARIABLE: &str = "'$' was not filled in: check this value";

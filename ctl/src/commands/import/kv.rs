@@ -146,8 +146,7 @@ pub(super) fn name_of(secret: &str, key: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fmt::Debug;
-    use std::fmt::Display;
+    use std::fmt::{Debug, Display};
 
     use static_assertions::assert_not_impl_any;
 

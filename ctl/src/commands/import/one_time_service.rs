@@ -7,28 +7,18 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
-use hyper::Method;
-use hyper::StatusCode;
-use rustix::fs::Mode;
-use rustix::fs::OFlags;
-use rustix::fs::ResolveFlags;
-use rustix::fs::openat2;
-use serde_json::Value;
-use serde_json::json;
-use tokio::time::Instant;
-use tokio::time::sleep;
+use coffer_core::versioned::Class;
+use hyper::{Method, StatusCode};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
-use super::engine::Engine;
-use super::engine::EngineError;
-use super::engine::Listed;
+use super::engine::{Engine, EngineError, Listed};
 use crate::chance;
+use crate::http::quoted;
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
-use crate::plaintext::Plaintext;
-use crate::plaintext::ReadError;
-use vault_core::versioned::Class;
-
-use crate::http::quoted;
+use crate::plaintext::{Plaintext, ReadError};
 
 /// It may have to fetch its image first.
 const START_DEADLINE: Duration = Duration::from_mins(3);

@@ -2,15 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
+use coffer_core::versioned::Class;
+
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;
 use crate::template::TemplateError;
-use vault_core::versioned::Class;
 
 const COLUMNS: &[Column] = &[
     shown("Source", "FROM"),

@@ -2,18 +2,13 @@
 
 use std::io;
 
-use hyper::Request;
-use hyper::Uri;
-use hyper::header::HOST;
-use hyper::header::HeaderValue;
-use hyper::header::USER_AGENT;
+use hyper::header::{HOST, HeaderValue, USER_AGENT};
+use hyper::{Request, Uri};
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::http;
-use crate::http::Answer;
-use crate::http::HttpError;
+use crate::http::{self, Answer, HttpError};
 
 /// A server, and what it is asked with.
 pub(super) struct Server {

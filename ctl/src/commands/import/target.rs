@@ -1,26 +1,19 @@
 //! Takes values in, one by one: a value that cannot be taken does not stop the others.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::report::Line;
-use super::report::Outcome;
-use super::report::Report;
+use coffer_core::name::{Folded, SecretName};
+use coffer_core::versioned::Class;
+
+use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
-use crate::client::CallError;
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::Format;
-use crate::objects::Labels;
-use crate::objects::Rotation;
-use crate::objects::Traits;
+use crate::objects::{Labels, Rotation, Traits};
 use crate::out;
-use crate::plaintext::Plaintext;
-use crate::plaintext::ReadError;
-use vault_core::name::Folded;
-use vault_core::name::SecretName;
-use vault_core::versioned::Class;
+use crate::plaintext::{Plaintext, ReadError};
 
 /// A value that was found elsewhere.
 pub(super) struct Found {

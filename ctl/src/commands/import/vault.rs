@@ -1,35 +1,25 @@
 //! `import vault`: each key of each secret below a path of a KV engine.
 
 use std::env;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use coffer_core::versioned::Class;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use zeroize::Zeroizing;
 
-use super::kv;
-use super::kv::Key;
-use super::kv::KvError;
-use super::kv::Mount;
-use super::kv::Secret;
-use super::server::Address;
-use super::server::Server;
-use super::target::Found;
-use super::target::Target;
+use super::kv::{self, Key, KvError, Mount, Secret};
+use super::server::{Address, Server};
+use super::target::{Found, Target};
 use super::value_of;
 use crate::args::ImportVaultArgs;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::http::HttpError;
 use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
 use crate::objects::Labels;
-use crate::out;
-use crate::plaintext;
-use vault_core::versioned::Class;
-
-use crate::http::HttpError;
-use crate::tls;
+use crate::{out, plaintext, tls};
 
 /// Bytes of a token: those that carry all their rights in themselves have some kilobytes.
 const TOKEN_BYTES_MAX: usize = 64 << 10;

@@ -1,42 +1,31 @@
 //! A person's login at a provider of OIDC: the code flow with PKCE (RFC 7636), and a redirect to this program (RFC 8252). Logins
 //! that end at a server have been tricked into giving the token to whoever sent the link; this one ends where it began.
 
-use std::env;
-use std::io;
 use std::net::Ipv4Addr;
-use std::process::Command;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{env, io};
 
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use coffer_pki::jwt;
+use coffer_pki::pem::encode_url;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::url::HttpsUrl;
+use futures_util::{StreamExt as _, stream};
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
-use pki::jwt;
-use pki::pem::encode_url;
-use pki::public::KeyDigest;
-use pki::url::HttpsUrl;
-use ring::digest::SHA256;
-use ring::digest::digest;
+use ring::digest::{SHA256, digest};
 use serde_json::Value;
-use tokio::io::AsyncBufReadExt as _;
-use tokio::io::AsyncReadExt as _;
-use tokio::io::AsyncWriteExt as _;
-use tokio::io::BufReader;
-use tokio::net::TcpListener;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-use super::web;
-use super::web::WebError;
-use crate::chance;
+use super::web::{self, WebError};
 use crate::client::Issuer;
 use crate::exit::Failure;
 use crate::human::os_error;
-use crate::out;
-use crate::tls;
+use crate::{chance, out, tls};
 
 /// Time to find a password and a second factor.
 const BROWSER_PATIENCE: Duration = Duration::from_mins(5);

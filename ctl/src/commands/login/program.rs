@@ -1,27 +1,21 @@
 //! Where a job or a program finds its JWT or its token. Neither is ever taken from an argument, which other users can read.
 
 use std::env;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::jwt::{JWT_BYTES_MAX, Jwt};
+use coffer_pki::url::HttpsUrl;
 use hyper::Request;
-use hyper::header::AUTHORIZATION;
-use hyper::header::HeaderValue;
-use pki::access_token::AccessToken;
-use pki::jwt::JWT_BYTES_MAX;
-use pki::jwt::Jwt;
-use pki::url::HttpsUrl;
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use zeroize::Zeroizing;
 
 use super::web;
 use crate::args::LoginArgs;
-use crate::client::Entrance;
-use crate::client::LoginRequest;
+use crate::client::{Entrance, LoginRequest};
 use crate::exit::Failure;
-use crate::http;
 use crate::human::os_error;
-use crate::plaintext;
-use crate::tls;
+use crate::{http, plaintext, tls};
 
 /// What `id_tokens` calls it in a job of GitLab.
 pub(crate) const JWT_VARIABLE: &str = "COFFER_JWT";
@@ -106,7 +100,7 @@ impl Credential {
             }
             Self::Jwt(jwt) => jwt.to_string(),
             Self::GitHub { url, bearer } => {
-                ask_github(url, bearer, &pki::login::audience(&entrance.root)).await?
+                ask_github(url, bearer, &coffer_pki::login::audience(&entrance.root)).await?
             }
         };
         Ok(LoginRequest { jwt, ..LoginRequest::default() })

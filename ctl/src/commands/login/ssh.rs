@@ -1,14 +1,10 @@
 //! Finds the user's SSH key, and has OpenSSH sign with it. The private key never passes here.
 
-use std::io;
-use std::io::IsTerminal as _;
-use std::io::Write as _;
-use std::path::Path;
-use std::path::PathBuf;
-use std::process::Command;
-use std::process::Stdio;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use pki::login::SSH_NAMESPACE;
+use coffer_pki::login::SSH_NAMESPACE;
 
 use crate::context;
 use crate::human::os_error;

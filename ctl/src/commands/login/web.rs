@@ -2,18 +2,16 @@
 
 use std::io;
 
-use hyper::header::HOST;
-use hyper::header::USER_AGENT;
+use coffer_pki::jwt::quoted;
+use coffer_pki::url::HttpsUrl;
+use hyper::header::{HOST, USER_AGENT};
 use hyper::http::request::Builder;
-use pki::jwt::quoted;
-use pki::url::HttpsUrl;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::http;
-use crate::http::Answer;
+use crate::http::{self, Answer};
 
 /// An issuer gave nothing that can be used. Its URL is not repeated whole: a query may hold a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,5 +74,5 @@ pub(super) fn form(fields: &[(&str, &str)]) -> String {
 /// One field of a query.
 pub(super) fn form_field(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
-    pki::url::percent_decoded(&value.replace('+', " "))
+    coffer_pki::url::percent_decoded(&value.replace('+', " "))
 }

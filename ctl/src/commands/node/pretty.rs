@@ -1,10 +1,8 @@
 //! `coffer node inspect --pretty`: a node as people read it, in Docker's words where it has them.
 
 use super::message;
-use crate::human;
-use crate::human::NS_PER_SEC;
-use crate::objects::Labels;
-use crate::objects::Node;
+use crate::human::{self, NS_PER_SEC};
+use crate::objects::{Labels, Node};
 use crate::out;
 
 const NANO_CPUS: u64 = 1_000_000_000;

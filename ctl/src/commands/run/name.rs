@@ -1,16 +1,10 @@
 //! The service of `coffer run` needs a name that its caller may write: `shop-run-...` for a developer over `shop-*`.
 
-use vault_core::access::Kind;
-use vault_core::access::Names;
-use vault_core::access::Role;
-use vault_core::access::Verb;
-use vault_core::name::ServiceName;
-use vault_core::service::ServiceSpec;
+use coffer_core::access::{Kind, Names, Role, Verb};
+use coffer_core::name::ServiceName;
+use coffer_core::service::ServiceSpec;
 
-use crate::client::Binding;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
+use crate::client::{Binding, CallError, Client, Refusal};
 use crate::host::Host;
 
 /// Creates a service whose name was made up. On the socket most callers may use any name, and are asked for no rights first.

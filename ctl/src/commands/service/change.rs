@@ -2,37 +2,23 @@
 
 use std::sync::Arc;
 
-use vault_core::labels::Labels;
-use vault_core::name::ServiceName;
-use vault_core::service::Follow;
-use vault_core::service::Grant;
-use vault_core::service::Placement;
-use vault_core::service::ServiceSpec;
-use vault_core::service::Start;
-use vault_core::service::TaskSpec;
-use vault_core::service::name_for_unnamed;
-use vault_core::versioned::Class;
+use coffer_core::labels::Labels;
+use coffer_core::name::ServiceName;
+use coffer_core::service::{
+    Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, name_for_unnamed,
+};
+use coffer_core::versioned::Class;
 
-use crate::args::CreateServiceArgs;
-use crate::args::Registry;
-use crate::args::SettingArgs;
-use crate::args::UpdateServiceArgs;
-use crate::args::WaitArgs;
-use crate::args::Words;
-use crate::chance;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
+use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
+use crate::client::{CallError, Client, Refusal};
 use crate::commands::converge;
 use crate::commands::service::error::ServiceError;
-use crate::environment;
-use crate::environment::name_of;
+use crate::environment::{self, name_of};
 use crate::exit::Failure;
-use crate::grant;
-use crate::grant::GrantRequest;
+use crate::grant::{self, GrantRequest};
 use crate::host::Host;
 use crate::objects::Versioned;
-use crate::out;
+use crate::{chance, out};
 
 /// Creates a service, prints its ID, and waits until it runs unless told not to.
 pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(), Failure> {

@@ -1,20 +1,13 @@
 //! `coffer service inspect --pretty`: a service as people read it, and how its last update went.
 
-use service_spec::Service;
-use vault_core::service::Cause;
-use vault_core::service::Grant;
-use vault_core::service::Limits;
-use vault_core::service::Placement;
-use vault_core::service::Port;
-use vault_core::service::Progress;
-use vault_core::service::TaskSpec;
-use vault_core::service::Update;
-use vault_core::service::Word;
-use vault_core::versioned::Class;
+use coffer_core::service::{
+    Cause, Grant, Limits, Placement, Port, Progress, TaskSpec, Update, Word,
+};
+use coffer_core::versioned::Class;
+use coffer_service_spec::Service;
 
 use super::started;
-use crate::human;
-use crate::out;
+use crate::{human, out};
 
 /// A line for each thing that there is.
 pub(super) fn text(service: &Service, now_ns: i64) -> String {
@@ -113,12 +106,9 @@ fn update_text(update: &Update, now_ns: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::name::ServiceName;
-    use vault_core::service::ContainerOptions;
-    use vault_core::service::GivenFile;
-    use vault_core::service::ServiceSpec;
-    use vault_core::service::Start;
-    use vault_core::time::Timestamp;
+    use coffer_core::name::ServiceName;
+    use coffer_core::service::{ContainerOptions, GivenFile, ServiceSpec, Start};
+    use coffer_core::time::Timestamp;
 
     use super::*;
     use crate::args::parse_port;

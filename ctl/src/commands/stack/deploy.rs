@@ -4,46 +4,24 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use coffer_core::id::ObjectId;
+use coffer_core::service::{ACROSS_NODES, TaskSpec};
+use coffer_core::versioned::Class;
+use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
-use super::StackError;
-use super::folder_of;
-use super::of_label;
-use super::of_stack;
-use super::read_files;
-use super::undo;
-use super::undo::Done;
-use super::undo::Rotated;
-use super::variable;
-use crate::args::DeployArgs;
-use crate::args::Prune;
-use crate::args::Registry;
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
-use crate::commands::converge;
-use crate::commands::service;
-use crate::compose;
-use crate::compose::Around;
-use crate::compose::STACK_LABEL;
-use crate::compose::Source;
-use crate::compose::Stack;
-use crate::compose::StackService;
-use crate::compose::StackValue;
+use super::undo::{self, Done, Rotated};
+use super::{StackError, folder_of, of_label, of_stack, read_files, variable};
+use crate::args::{DeployArgs, Prune, Registry};
+use crate::client::{CallError, Client, Refusal};
+use crate::commands::{converge, service};
+use crate::compose::{self, Around, STACK_LABEL, Source, Stack, StackService, StackValue};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::objects::Change;
-use crate::objects::Rotation;
-use crate::objects::Traits;
-use crate::objects::Versioned;
+use crate::objects::{Change, Rotation, Traits, Versioned};
 use crate::out;
 use crate::plaintext::Plaintext;
-use service_spec::Service;
-use vault_core::id::ObjectId;
-use vault_core::service::ACROSS_NODES;
-use vault_core::service::TaskSpec;
-use vault_core::versioned::Class;
 
 /// Follows what went wrong once the cluster had taken all changes.
 const STAYS: &str = "The stack is deployed, and stays so. To go back, deploy the former files, or use 'coffer service rollback' and \

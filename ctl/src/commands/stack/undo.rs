@@ -3,16 +3,12 @@
 //! Only what the cluster confirmed is noted, and only what is still as the deploy left it is taken back: somebody else may
 //! have been at work meanwhile.
 
-use service_spec::Service;
-use vault_core::versioned::Class;
+use coffer_core::versioned::Class;
+use coffer_service_spec::Service;
 
-use crate::client::CallError;
-use crate::client::Client;
-use crate::client::Refusal;
+use crate::client::{CallError, Client, Refusal};
 use crate::exit::Failure;
-use crate::objects::Change;
-use crate::objects::Labels;
-use crate::objects::Versioned;
+use crate::objects::{Change, Labels, Versioned};
 
 /// One change that the cluster confirmed.
 pub(super) enum Done {

@@ -2,23 +2,20 @@
 //!
 //! Each prints what it was given once that is done.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
-use std::num::NonZeroU32;
+use coffer_core::versioned::Class;
 
-use super::VersionedError;
-use super::confirm;
 use super::wait::{self, Goal};
+use super::{VersionedError, confirm};
 use crate::args::ChangeArgs;
-use crate::client::Client;
-use crate::client::RollbackStep;
+use crate::client::{Client, RollbackStep};
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::Change;
-use crate::objects::Labels;
+use crate::objects::{Change, Labels};
 use crate::out;
-use vault_core::versioned::Class;
 
 /// Removes each object that can be removed.
 pub(super) async fn remove(

@@ -1,8 +1,6 @@
 //! Asks before something is gone for good.
 
-use std::io;
-use std::io::BufRead;
-use std::io::IsTerminal;
+use std::io::{self, BufRead, IsTerminal};
 
 use super::VersionedError;
 use crate::host::Host;

@@ -2,34 +2,26 @@
 
 mod secret;
 
-use std::fs;
-use std::fs::DirBuilder;
-use std::fs::OpenOptions;
-use std::io;
-use std::io::Write as _;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write as _};
 use std::num::NonZeroU64;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
-use std::path::PathBuf;
-use std::process::Command;
-use std::process::ExitStatus;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
 
+use coffer_core::name::SecretName;
+use coffer_core::versioned::Class;
 use zeroize::Zeroizing;
 
 use super::rotate;
-use crate::chance;
 use crate::client::Client;
-use crate::environment;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::objects::Rotation;
-use crate::out;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
-use vault_core::name::SecretName;
-use vault_core::versioned::Class;
+use crate::{chance, environment, out};
 
 /// Memory that every Linux has: nothing of it is left after a restart.
 const MEMORY: &str = "/dev/shm";

@@ -2,16 +2,10 @@
 
 use std::cmp::Reverse;
 
-use serde_json::Value;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::human;
-use crate::objects::Canary;
-use crate::objects::Holder;
-use crate::objects::LaggingHolder;
-use crate::objects::Version;
-use crate::objects::Versioned;
-use crate::out;
+use crate::objects::{Canary, Holder, LaggingHolder, Version, Versioned};
+use crate::{human, out};
 
 const LAGGING_SHOWN: usize = 20;
 

@@ -3,21 +3,17 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
-use serde_json::json;
+use coffer_core::versioned::Class;
+use serde_json::{Value, json};
 
-use super::VersionedError;
-use super::holders;
+use super::{VersionedError, holders};
 use crate::client::Client;
 use crate::commands::each;
-use crate::exit;
-use crate::exit::Failure;
+use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::human;
 use crate::inspect::Shape;
 use crate::objects::Versioned;
-use crate::out;
-use vault_core::versioned::Class;
+use crate::{human, out};
 
 /// Shows each object that is there, then what was wrong with the others.
 pub(super) async fn inspect(
@@ -101,11 +97,7 @@ fn pretty_text(class: Class, found: &Versioned) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::Holder;
-    use crate::objects::Labels;
-    use crate::objects::Meta;
-    use crate::objects::Rollout;
-    use crate::objects::Version;
+    use crate::objects::{Holder, Labels, Meta, Rollout, Version};
 
     fn object(labels: &[(&str, &str)]) -> Versioned {
         let at = 1_795_206_672_518_797_996;

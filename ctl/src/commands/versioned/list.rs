@@ -1,24 +1,16 @@
 //! `ls`: what the filters let through, as the daemon sees it, in the natural order of names. Behind Swarm's
 //! columns: whose tasks hold which version.
 
+use coffer_core::versioned::Class;
+
 use super::holders;
 use crate::args::ListArgs;
 use crate::client::Client;
-use crate::clock;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::labels_cell;
-use crate::listing::shown;
-use crate::natural;
+use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
 use crate::objects::Versioned;
-use crate::out;
-use vault_core::versioned::Class;
+use crate::{clock, human, natural, out};
 
 const SECRET_COLUMNS: &[Column] = &[
     shown("ID", "ID"),
@@ -75,9 +67,7 @@ fn row(class: Class, found: Versioned, now: i64) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::Holder;
-    use crate::objects::Labels;
-    use crate::objects::Meta;
+    use crate::objects::{Holder, Labels, Meta};
 
     #[test]
     fn a_row_shows_ages_and_only_secrets_have_a_driver() {

@@ -4,10 +4,10 @@ use std::num::NonZeroU8;
 use std::path::Path;
 use std::time::Duration;
 
-use super::VersionedError;
-use super::generate;
-use super::newline;
+use coffer_core::versioned::Class;
+
 use super::wait::{self, Goal};
+use super::{VersionedError, generate, newline};
 use crate::args::RotateArgs;
 use crate::client::Client;
 use crate::exit::Failure;
@@ -15,7 +15,6 @@ use crate::host::Host;
 use crate::objects::Rotation;
 use crate::out;
 use crate::plaintext::Plaintext;
-use vault_core::versioned::Class;
 
 const STDIN: &str = "-";
 

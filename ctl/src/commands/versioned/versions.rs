@@ -2,24 +2,16 @@
 
 use std::cmp::Reverse;
 
+use coffer_core::versioned::Class;
+
 use super::holders;
 use crate::args::ListArgs;
 use crate::client::Client;
-use crate::clock;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human;
-use crate::listing::Column;
-use crate::listing::Format;
-use crate::listing::Listing;
-use crate::listing::Row;
-use crate::listing::hidden;
-use crate::listing::shown;
-use crate::objects::Holder;
-use crate::objects::Labels;
-use crate::objects::Version;
-use crate::out;
-use vault_core::versioned::Class;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::objects::{Holder, Labels, Version};
+use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[
     shown("Version", "VERSION"),

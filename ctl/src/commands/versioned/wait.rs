@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use coffer_core::versioned::Class;
 use tokio::time::{Instant, sleep};
-use vault_core::versioned::Class;
 
 use super::holders;
 use crate::client::{CallError, Client, Refusal};

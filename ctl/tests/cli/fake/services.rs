@@ -2,20 +2,12 @@
 
 use std::pin::Pin;
 
-use futures_util::Stream;
-use futures_util::StreamExt as _;
-use futures_util::stream;
-use proto::v1;
-use proto::v1::services_server::Services;
-use tonic::Request;
-use tonic::Status;
+use coffer_proto::v1;
+use coffer_proto::v1::services_server::Services;
+use futures_util::{Stream, StreamExt as _, stream};
+use tonic::{Request, Status};
 
-use super::Answer;
-use super::Answers;
-use super::CREATED_AT;
-use super::NODE;
-use super::TASK;
-use super::answer;
+use super::{Answer, Answers, CREATED_AT, NODE, TASK, answer};
 
 #[tonic::async_trait]
 impl Services for Answers {

@@ -2,19 +2,13 @@
 
 use std::pin::Pin;
 
-use futures_util::Stream;
-use futures_util::StreamExt;
-use futures_util::stream;
-use proto::v1;
-use proto::v1::audit_server::Audit;
-use proto::v1::events_server::Events;
-use tonic::Request;
-use tonic::Response;
-use tonic::Status;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_server::Audit;
+use coffer_proto::v1::events_server::Events;
+use futures_util::{Stream, StreamExt, stream};
+use tonic::{Request, Response, Status};
 
-use super::Answer;
-use super::Answers;
-use super::answer;
+use super::{Answer, Answers, answer};
 
 type Sent<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 

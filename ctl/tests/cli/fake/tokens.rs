@@ -1,13 +1,10 @@
 //! Join tokens beside the standing ones: two that are there, and whatever is made.
 
-use proto::v1;
-use proto::v1::tokens_server::Tokens;
-use tonic::Request;
-use tonic::Status;
+use coffer_proto::v1;
+use coffer_proto::v1::tokens_server::Tokens;
+use tonic::{Request, Status};
 
-use super::Answer;
-use super::Answers;
-use super::answer;
+use super::{Answer, Answers, answer};
 
 const HOUR: i64 = 3_600_000_000_000;
 

@@ -2,17 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1;
-use proto::v1::configs_server::Configs;
-use proto::v1::secrets_server::Secrets;
-use tonic::Request;
-use tonic::Status;
+use coffer_proto::v1;
+use coffer_proto::v1::configs_server::Configs;
+use coffer_proto::v1::secrets_server::Secrets;
+use tonic::{Request, Status};
 
-use super::Answer;
-use super::Answers;
-use super::CREATED_AT;
-use super::Kept;
-use super::answer;
+use super::{Answer, Answers, CREATED_AT, Kept, answer};
 
 /// One secret or config.
 #[derive(Clone, Default)]

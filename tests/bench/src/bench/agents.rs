@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::csr::Fresh;
-use pki::pem::pem_to_der;
-use proto::swarmkit;
-use proto::swarmkit::dispatcher_client::DispatcherClient;
-use proto::swarmkit::issuance_status::State;
-use proto::swarmkit::node_ca_client::NodeCaClient;
+use coffer_pki::csr::Fresh;
+use coffer_pki::pem::pem_to_der;
+use coffer_proto::swarmkit;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit::issuance_status::State;
+use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
 use ring::rand::SystemRandom;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

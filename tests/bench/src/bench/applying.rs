@@ -4,17 +4,17 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vault_core::cluster::Cluster;
-use vault_core::command::{Action, Command, CreateCluster, NewObject, Outcome};
-use vault_core::feature::Level;
-use vault_core::id::{ClusterId, NodeId, ObjectId};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::node::{Availability, Node, NodeStatus, Role};
-use vault_core::seal::{Epoch, Sealed};
-use vault_core::state::State;
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, Meta, VersionLimit};
+use coffer_core::cluster::Cluster;
+use coffer_core::command::{Action, Command, CreateCluster, NewObject, Outcome};
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId, ObjectId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::node::{Availability, Node, NodeStatus, Role};
+use coffer_core::seal::{Epoch, Sealed};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Meta, VersionLimit};
 
 /// Creations that are timed.
 const TIMED: usize = 20_000;
@@ -141,10 +141,10 @@ fn cluster() -> Action {
         lock_version: 0,
 pending_unlock_key: None,
         api_root: None,
-        audit: vault_core::audit::Heads::default(),
-settings: vault_core::settings::Settings::default(),
-        roots: vault_core::root::Roots::default(),
-        backups: vault_core::backups::Backups::default(),
+        audit: coffer_core::audit::Heads::default(),
+settings: coffer_core::settings::Settings::default(),
+        roots: coffer_core::root::Roots::default(),
+        backups: coffer_core::backups::Backups::default(),
     };
     let node = Node {
         id: NodeId::from_entropy([2; 17]),
@@ -158,15 +158,15 @@ settings: vault_core::settings::Settings::default(),
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
-        seat: vault_core::seat::Seat::default(),
+        seat: coffer_core::seat::Seat::default(),
         pins: Vec::new(),
         certificate: String::new(),
         certificate_end_secs: 0,
         token: None,
-        machine: vault_core::node::Machine::default(),
+        machine: coffer_core::node::Machine::default(),
         confirmed: None,
         engine: None,
-        trust: vault_core::root::NodeTrust::default(),
+        trust: coffer_core::root::NodeTrust::default(),
     };
     Action::CreateCluster(Box::new(CreateCluster { cluster, node }))
 }

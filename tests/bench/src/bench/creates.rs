@@ -1,10 +1,11 @@
 //! Creations of secrets and reads of configs: the load on managers.
 
-use crate::wire::Wire;
-use proto::v1::configs_client::ConfigsClient;
-use proto::v1::secrets_client::SecretsClient;
-use proto::v1::{CreateValuesRequest, InspectValueRequest, NewValue, ValueSpec};
+use coffer_proto::v1::configs_client::ConfigsClient;
+use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_proto::v1::{CreateValuesRequest, InspectValueRequest, NewValue, ValueSpec};
 use tonic::Status;
+
+use crate::wire::Wire;
 
 /// Makes secrets whose names no other client uses.
 pub struct Creator {

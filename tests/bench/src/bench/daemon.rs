@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use proto::v1::swarm_client::SwarmClient;
-use proto::v1::{InitRequest, JoinRequest, JoinTokensRequest};
+use coffer_proto::v1::swarm_client::SwarmClient;
+use coffer_proto::v1::{InitRequest, JoinRequest, JoinTokensRequest};
 use rustix::process::{Pid, Signal, Uid, kill_process};
 use rustix::thread::{capabilities, set_capabilities, set_thread_res_uid};
 use tokio::net::UnixStream;

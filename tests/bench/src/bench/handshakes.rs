@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pki::key::{KeyDocument, SigningKey};
-use pki::leaf::{LeafPlan, Role, issue_leaf};
-use pki::pem::pem_to_der;
-use pki::root::{RootPlan, issue_root};
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::leaf::{LeafPlan, Role, issue_leaf};
+use coffer_pki::pem::pem_to_der;
+use coffer_pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;

@@ -3,15 +3,12 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use pki::csr;
-use pki::key::{KeyDocument, SigningKey};
-use pki::leaf::{LeafPlan, Role, issue_leaf};
-use pki::root::{RootPlan, issue_root};
+use coffer_pki::csr;
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::leaf::{LeafPlan, Role, issue_leaf};
+use coffer_pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
-use ring::signature::{
-    ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair,
-    UnparsedPublicKey,
-};
+use ring::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey};
 
 use crate::Failure;
 

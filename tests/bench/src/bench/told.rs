@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use proto::swarmkit;
-use proto::swarmkit::assignment::Item;
-use proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit;
+use coffer_proto::swarmkit::assignment::Item;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 

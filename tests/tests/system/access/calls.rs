@@ -5,12 +5,12 @@ use std::fs;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
+use coffer_core::access::{CALLS, Kind, Role, Verb, Who};
+use coffer_proto::v1;
+use coffer_tests::wire::{field, number};
+use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
 use prost::Message;
-use proto::v1;
-use tests::wire::{field, number};
-use tests::{Node, Wire, cluster, wait_for, wait_until};
 use tonic::{Code, Status};
-use vault_core::access::{CALLS, Kind, Role, Verb, Who};
 
 use crate::access::issuer::Issuer;
 use crate::access::people::{Person, api_addr, as_root, refused, serving, serving_nodes, words};
@@ -24,15 +24,15 @@ impl Person {
 
     /// Signs for the key of a certificate.
     fn login(&self, asked: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
-        let der = pki::pem::pem_to_der(certificate).unwrap().remove(0);
-        let key = pki::client::ClientCertificate::read(&der).unwrap().key;
+        let der = coffer_pki::pem::pem_to_der(certificate).unwrap().remove(0);
+        let key = coffer_pki::client::ClientCertificate::read(&der).unwrap().key;
         let mut signing = self.command("ssh-keygen".as_ref());
         signing
-            .args(["-q", "-Y", "sign", "-n", pki::login::SSH_NAMESPACE, "-f"])
+            .args(["-q", "-Y", "sign", "-n", coffer_pki::login::SSH_NAMESPACE, "-f"])
             .arg(self.ssh_key());
-        let signed = tests::Run::of(
+        let signed = coffer_tests::Run::of(
             &mut signing,
-            &pki::login::message(&asked.cluster_id, &asked.challenge, &key),
+            &coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &key),
         );
         v1::LoginRequest {
             challenge: asked.challenge.clone(),
@@ -372,7 +372,7 @@ fn neither_a_jwt_that_is_shown_without_end_nor_forged_ones_lock_a_pipeline_out()
     let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
     node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
     as_root(&node, "access trust job ci sub=job");
-    let audience = pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
+    let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
     let sign = |by: &Issuer, jti: u32| {
         let claims = serde_json::json!({"iss": issuer.url(), "sub": "job", "jti": jti});
         by.state().sign(&audience, &claims)

@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use pki::pem::encode_url;
+use coffer_pki::pem::encode_url;
+use coffer_tests::Scratch;
 use rcgen::CertifiedKey;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
-use tests::Scratch;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -133,7 +133,7 @@ impl State {
 
     /// A JWT for an hour, with these claims besides.
     pub(crate) fn sign(&self, audience: &str, claims: &Value) -> String {
-        let now = vault::os::clock::now().secs() + self.ahead_secs;
+        let now = coffer_daemon::os::clock::now().secs() + self.ahead_secs;
         let mut all = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
         all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
         let parts = [json!({"alg": "ES256", "typ": "JWT", "kid": self.key_id()}), all];

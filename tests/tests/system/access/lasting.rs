@@ -1,7 +1,7 @@
 //! Rights and logins over a cluster's life: restarts, new keys, a restore, a lost majority; and users of a manager's own machine.
 
-use tests::node::{clean, is_root};
-use tests::{Node, Operator, Run, binaries, cluster, skipped};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Node, Operator, Run, binaries, cluster, skipped};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 
@@ -47,7 +47,7 @@ fn without_a_majority_somebody_on_another_machine_gets_the_status_and_nothing_st
     nodes[0].secret("db", b"value");
     let alice = Person::new("alice").invited(&nodes[0], "--role developer --names *");
     daemons.pop().unwrap().kill();
-    tests::wait_until("she sees what is wrong", || {
+    coffer_tests::wait_until("she sees what is wrong", || {
         alice.coffer("status").stdout.contains("no leader")
     });
     let listed = alice.coffer("secret ls --stale");

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_proto::v1;
+use coffer_tests::{Node, Run, binaries, cluster, wait_until};
 use prost::Message as _;
-use proto::v1;
-use tests::{Node, Run, binaries, cluster, wait_until};
 
 use super::people::{Person, api_addr, as_root, serving_nodes, words};
 use super::tenants::{MIB, developer};
@@ -122,7 +122,7 @@ fn streams() -> [(&'static str, Vec<u8>); 3] {
     [
         ("/coffer.v1.Events/Watch", Vec::new()),
         ("/coffer.v1.Services/Logs", logs.encode_to_vec()),
-        ("/coffer.v1.Services/Watch", tests::wire::field(1, reference().as_bytes())),
+        ("/coffer.v1.Services/Watch", coffer_tests::wire::field(1, reference().as_bytes())),
     ]
 }
 
@@ -153,7 +153,7 @@ fn term(node: &Node) -> Option<u64> {
 fn a_noisy_neighbor_stops_neither_the_cluster_nor_another_teams_rotations() {
     let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
     let Some(nodes) = serving_nodes::<3>() else { return };
-    let Some(_) = tests::engine::docker() else { return };
+    let Some(_) = coffer_tests::engine::docker() else { return };
     let nodes = nodes.map(|node| {
         let settings = [
             ("COFFERD_API_ADDR", api_addr(&node)),

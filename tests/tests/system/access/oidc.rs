@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use tests::hosts::Hosts;
-use tests::{Node, Run, Scratch, binaries, packages, skipped, wait_for};
+use coffer_tests::hosts::Hosts;
+use coffer_tests::{Node, Run, Scratch, binaries, packages, skipped, wait_for};
 
 use crate::access::issuer::certified;
 use crate::access::people::{Background, LOGIN_ENDED, Person, as_root, refused, serving};

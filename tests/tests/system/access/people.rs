@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use tests::hosts::on;
-use tests::node::clean;
-use tests::{Node, Run, Scratch, binaries, engine, skipped, wait_until};
+use coffer_tests::hosts::on;
+use coffer_tests::node::clean;
+use coffer_tests::{Node, Run, Scratch, binaries, engine, skipped, wait_until};
 
 /// What `coffer` exits with when its login has ended.
 pub(crate) const LOGIN_ENDED: Option<i32> = Some(4);
@@ -25,7 +25,7 @@ pub(crate) fn serving(node: Node) -> Node {
 
 /// So many nodes on this host that serve people. `None`, said aloud, where they cannot run, or nobody can log in.
 pub(crate) fn serving_nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
-    has_ssh().then(tests::cluster::nodes)?.map(|nodes| nodes.map(serving))
+    has_ssh().then(coffer_tests::cluster::nodes)?.map(|nodes| nodes.map(serving))
 }
 
 /// Whether OpenSSH's client is there; says so aloud if not.
@@ -90,7 +90,7 @@ impl Person {
         Self { name, host: None, agent: None, home: Scratch::new() }
     }
 
-    /// The same on a host of `tests::hosts`.
+    /// The same on a host of `coffer_tests::hosts`.
     pub(crate) fn on_host(self, host: String) -> Self {
         Self { host: Some(host), ..self }
     }

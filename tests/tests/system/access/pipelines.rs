@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Instant;
 
+use coffer_tests::hosts::Hosts;
+use coffer_tests::{Node, Run, cluster, engine, faketime, skipped, wait_for, wait_until};
 use serde_json::{Value, json};
-use tests::hosts::Hosts;
-use tests::{Node, Run, cluster, engine, faketime, skipped, wait_for, wait_until};
 
 use crate::access::issuer::{BEARER, Issuer, Manner};
 use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving, words};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::{Run, wait_until};
+use coffer_tests::{Run, wait_until};
 
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 

@@ -4,9 +4,9 @@
 use std::fs::{self, File};
 use std::process::Stdio;
 
+use coffer_tests::hosts::Hosts;
+use coffer_tests::{Node, Run, cluster, engine, skipped, wait_for, wait_until};
 use serde_json::Value;
-use tests::hosts::Hosts;
-use tests::{Node, Run, cluster, engine, skipped, wait_for, wait_until};
 
 use crate::access::people::{
     Background, LOGIN_ENDED, Person, api_addr, as_root, has_ssh, refused, serving,

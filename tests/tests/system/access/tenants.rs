@@ -6,8 +6,8 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_tests::{Node, cluster, wait_until};
 use serde_json::Value;
-use tests::{Node, cluster, wait_until};
 
 use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
 use crate::attacks::doors::kib;
@@ -37,7 +37,7 @@ fn create_large_services(person: &Person, count: usize) {
         for variable in 0..9 {
             create.args(["-e", &format!("V{variable}={}", "x".repeat(100_000))]);
         }
-        tests::Run::of(create.args(["--", "true"]), b"").succeeded();
+        coffer_tests::Run::of(create.args(["--", "true"]), b"").succeeded();
     }
 }
 
@@ -114,7 +114,7 @@ fn a_prefix_gets_a_quarter_of_the_memory_and_of_the_tasks() {
 #[test]
 fn dockers_lists_of_large_services_do_not_fill_a_manager() {
     let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
-    let Some(_) = tests::engine::docker() else { return };
+    let Some(_) = coffer_tests::engine::docker() else { return };
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     create_large_services(&mallory, 12);
@@ -153,8 +153,9 @@ fn a_removed_task_loses_its_secrets_whatever_its_stop_period() {
             .said();
         node.logs_with(name, "ready");
     }
-    let tasks = ["removed", "updated"]
-        .map(|name| tests::processes::first_with_argument(&format!("{name}-{stop}")).unwrap());
+    let tasks = ["removed", "updated"].map(|name| {
+        coffer_tests::processes::first_with_argument(&format!("{name}-{stop}")).unwrap()
+    });
     as_root(&node, "service rm removed");
     as_root(&node, "service update -d --secret-rm updated updated");
     as_root(&node, "secret rm updated");
@@ -203,9 +204,9 @@ fn root_is_told_of_tasks_that_do_not_stop_and_can_kill_them() {
         let mark = format!("{name}-{}", node.scratch().name());
         let line = format!("service create -d --name {name} --stop-grace-period 168h -- sh -c");
         let script = format!("trap '' TERM; echo ready; while :; do sleep 1; done # {mark}");
-        let id = tests::Run::of(mallory.coffer_command(&line).arg(script), b"").word();
+        let id = coffer_tests::Run::of(mallory.coffer_command(&line).arg(script), b"").word();
         node.logs_with(name, "ready");
-        (id, tests::processes::first_with_argument(&mark).unwrap())
+        (id, coffer_tests::processes::first_with_argument(&mark).unwrap())
     });
     refused(node.coffer(&words("service kill shop-scaled")), "no task of shop-scaled is stopping");
     as_root(&node, "service rm --kill shop-killed");
@@ -299,7 +300,8 @@ fn a_share_of_a_node_belongs_to_a_binding_whatever_the_first_word_of_its_names()
             "service create -d --name {team}-web --constraint node.role==worker {} -- sh -c",
             grants.join(" ")
         );
-        tests::Run::of(person.coffer_command(&line).arg("echo runs; sleep 1000"), b"").succeeded();
+        coffer_tests::Run::of(person.coffer_command(&line).arg("echo runs; sleep 1000"), b"")
+            .succeeded();
         manager.logs_with(&format!("{team}-web"), "runs");
     }
 }

@@ -2,15 +2,15 @@
 
 use std::fs;
 
+use coffer_tests::cluster::{form, id, nodes};
+use coffer_tests::peers::AdmitRequest;
+use coffer_tests::{Impostor, Node, wait_until};
 use rustix::process::Signal;
-use tests::cluster::{form, id, nodes};
-use tests::peers::AdmitRequest;
-use tests::{Impostor, Node, wait_until};
 use tonic::Code;
 
 use super::settled;
 
-fn verified(node: &Node) -> tests::Run {
+fn verified(node: &Node) -> coffer_tests::Run {
     node.coffer(&["audit", "verify"])
 }
 
@@ -30,7 +30,8 @@ fn an_audit_that_is_moved_away_is_missed_and_a_hang_up_ends_nothing() {
     let folder = node.state_dir().join("cluster/audit");
     let moved = node.scratch().path("moved");
     fs::rename(&folder, &moved).unwrap();
-    let refused = tests::Daemon::try_start(&node, node.cofferd()).err().expect("it is missed");
+    let refused =
+        coffer_tests::Daemon::try_start(&node, node.cofferd()).err().expect("it is missed");
     assert!(refused.log.contains(".seg is missing"), "{}", refused.log);
     if folder.exists() {
         fs::remove_dir_all(&folder).unwrap();

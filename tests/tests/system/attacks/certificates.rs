@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use tests::cluster::{demote, form, id, nodes};
-use tests::impostor::membership;
-use tests::{Impostor, Node, StolenRoot, wait_until};
-use vault_core::limits::RENEWALS_MAX;
+use coffer_core::limits::RENEWALS_MAX;
+use coffer_tests::cluster::{demote, form, id, nodes};
+use coffer_tests::impostor::membership;
+use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
 
 use super::tokens::{ask, request};
 use super::{Empty, settled};
@@ -108,7 +108,7 @@ fn revoked(node: &Node) -> Option<String> {
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);
     let Ok(read) = openssl.output() else {
-        tests::skipped("needs openssl: another reader of the list");
+        coffer_tests::skipped("needs openssl: another reader of the list");
         return None;
     };
     let verdict = String::from_utf8_lossy(&read.stderr).into_owned();

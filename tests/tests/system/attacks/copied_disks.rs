@@ -1,10 +1,10 @@
 //! Whoever has an old copy of a manager's disk: its key, its certificate, and the root's key.
 
-use tests::cluster::{form, id, nodes, wait_listed};
-use tests::impostor::credentials;
-use tests::{Impostor, Node, wait_until};
+use coffer_daemon::tls::Credentials;
+use coffer_tests::cluster::{form, id, nodes, wait_listed};
+use coffer_tests::impostor::credentials;
+use coffer_tests::{Impostor, Node, wait_until};
 use tonic::Code;
-use vault::tls::Credentials;
 
 use super::tokens::{ask, request};
 

@@ -6,11 +6,11 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
+use coffer_tests::cluster::{form, join, nodes, token};
+use coffer_tests::stranger::want_descriptors;
+use coffer_tests::{Daemon, Node, wait_until};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
-use tests::cluster::{form, join, nodes, token};
-use tests::stranger::want_descriptors;
-use tests::{Daemon, Node, wait_until};
 
 use super::{go_on, settled};
 

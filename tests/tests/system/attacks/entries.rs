@@ -1,9 +1,9 @@
 //! Entries that no sound manager sends.
 
+use coffer_tests::cluster::{form, nodes};
+use coffer_tests::peers::{AppendRequest, AppendResponse, Entry, LogId, Vote};
+use coffer_tests::{Daemon, Impostor, Node};
 use prost::Message;
-use tests::cluster::{form, nodes};
-use tests::peers::{AppendRequest, AppendResponse, Entry, LogId, Vote};
-use tests::{Daemon, Impostor, Node};
 use tonic::{Code, Status};
 
 use super::{FAR_TERM, go_on, settled};

@@ -4,14 +4,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tests::cluster::{form, id, join, leader, nodes, token, wait_listed};
-use tests::http2::{calls, pour};
-use tests::stranger::{ANSWERED, ISSUE, Stranger, port, want_descriptors};
-use tests::{Daemon, wait_until};
+use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX, STRANGERS_MAX};
+use coffer_tests::cluster::{form, id, join, leader, nodes, token, wait_listed};
+use coffer_tests::http2::{calls, pour};
+use coffer_tests::stranger::{ANSWERED, ISSUE, Stranger, port, want_descriptors};
+use coffer_tests::{Daemon, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use vault_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX, STRANGERS_MAX};
 
 use super::doors::kib;
 use super::settled;

@@ -4,11 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tests::cluster::{form, join, nodes, token};
-use tests::http2::{Frames, PREFACE, floods, frame, pour};
-use tests::impostor::{credentials, membership};
-use tests::wire::{field, number, varint};
-use tests::{Daemon, Impostor, Node, StolenRoot};
+use coffer_core::access::{CALLS, Who};
+use coffer_core::id::NodeId;
+use coffer_core::limits::PEER_MESSAGE_BYTES_MAX;
+use coffer_daemon::tls::{self, Tls};
+use coffer_tests::cluster::{form, join, nodes, token};
+use coffer_tests::http2::{Frames, PREFACE, floods, frame, pour};
+use coffer_tests::impostor::{credentials, membership};
+use coffer_tests::wire::{field, number, varint};
+use coffer_tests::{Daemon, Impostor, Node, StolenRoot};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,10 +21,6 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::Code;
-use vault::tls::{self, Tls};
-use vault_core::access::{CALLS, Who};
-use vault_core::id::NodeId;
-use vault_core::limits::PEER_MESSAGE_BYTES_MAX;
 
 use super::doors::kib;
 use super::{go_on, settled};

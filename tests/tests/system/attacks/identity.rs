@@ -1,9 +1,9 @@
 //! Who somebody is, is what his certificate proves; what he may do, the record says.
 
-use tests::cluster::{form, listed, nodes, voters, wait_listed};
-use tests::{Impostor, Node, wait_until};
+use coffer_core::access::{CALLS, Who};
+use coffer_tests::cluster::{form, listed, nodes, voters, wait_listed};
+use coffer_tests::{Impostor, Node, wait_until};
 use tonic::{Code, Status};
-use vault_core::access::{CALLS, Who};
 
 use super::{Empty, settled};
 
@@ -82,7 +82,7 @@ fn calls_of_another_cluster_time_or_receiver_are_refused() {
     settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     let honest = impostor.envelope(&nodes[0]);
-    let with = |change: fn(&mut tests::impostor::Envelope)| {
+    let with = |change: fn(&mut coffer_tests::impostor::Envelope)| {
         let mut envelope = honest.clone();
         change(&mut envelope);
         envelope

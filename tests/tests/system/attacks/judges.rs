@@ -6,10 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
+use coffer_tests::impostor::credentials;
+use coffer_tests::packages::{debian, python};
+use coffer_tests::{Node, wait_until};
 use serde_json::Value;
-use tests::impostor::credentials;
-use tests::packages::{debian, python};
-use tests::{Node, wait_until};
 
 const PROGRAMS: [&str; 10] = [
     "gnutls-bin",
@@ -91,7 +91,7 @@ fn others_believe_what_a_manager_issues_and_serves() {
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let Some((programs, modules)) = debian("judges", &PROGRAMS).zip(python("linters", &MODULES))
     else {
-        return tests::skipped("needs programs of Debian and Python that cannot be had");
+        return coffer_tests::skipped("needs programs of Debian and Python that cannot be had");
     };
     let _daemon = node.start_cluster();
     let at = node.scratch().path("judged");

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use tests::cluster::{form, id, leader, nodes, wait_for_write};
-use tests::impostor::{FalseManager, membership, peer_keys};
-use tests::wire::{field, number};
-use tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
+use coffer_core::limits::START_PROBE_MAX;
+use coffer_tests::cluster::{form, id, leader, nodes, wait_for_write};
+use coffer_tests::impostor::{FalseManager, membership, peer_keys};
+use coffer_tests::wire::{field, number};
+use coffer_tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
 use tonic::Code;
-use vault_core::limits::START_PROBE_MAX;
 
 use super::{Empty, settled};
 

@@ -1,13 +1,13 @@
 //! Managers who are none any more, who were cut off by force, or who run another version.
 
-use rustix::process::Signal;
-use tests::cluster::{
+use coffer_core::feature::Level;
+use coffer_tests::cluster::{
     form, id, join, leader, listed, nodes, status, token, voters, wait_for_newer_key, wait_listed,
 };
-use tests::wire::{field, number};
-use tests::{Daemon, Impostor, Node, wait_until};
+use coffer_tests::wire::{field, number};
+use coffer_tests::{Daemon, Impostor, Node, wait_until};
+use rustix::process::Signal;
 use tonic::Code;
-use vault_core::feature::Level;
 
 use super::{Empty, go_on, settled};
 

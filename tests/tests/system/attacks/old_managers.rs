@@ -4,14 +4,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tests::cluster::{demote, form, id, join, leader, nodes, status, token, voters, wait_listed};
-use tests::impostor::{Envelope, credentials, membership};
-use tests::peers::{AppendRequest, Vote};
-use tests::proxy::door;
-use tests::{Impostor, Node, StolenRoot, wait_until};
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_daemon::storage::peer::PeerKey;
+use coffer_tests::cluster::{
+    demote, form, id, join, leader, nodes, status, token, voters, wait_listed,
+};
+use coffer_tests::impostor::{Envelope, credentials, membership};
+use coffer_tests::peers::{AppendRequest, Vote};
+use coffer_tests::proxy::door;
+use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
 use tonic::Code;
-use vault::storage::peer::PeerKey;
-use vault_core::id::{ClusterId, NodeId};
 
 use super::{Empty, FAR_TERM, settled};
 

@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use tests::cluster::{form, id, nodes, wait_listed};
-use tests::wait::PATIENCE;
-use tests::{Node, impostor, wait_until};
+use coffer_daemon::tls::{Credentials, PEER_LINK, Tls};
+use coffer_tests::cluster::{form, id, nodes, wait_listed};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Node, impostor, wait_until};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
-use vault::tls::{Credentials, PEER_LINK, Tls};
 
 use super::settled;
 

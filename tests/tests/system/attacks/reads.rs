@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use tests::cluster::{form, leader, leader_of, nodes};
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::cluster::{form, leader, leader_of, nodes};
+use coffer_tests::{Daemon, Node, wait_until};
 
 use super::{go_on, settled};
 

@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
-use tests::cluster::{form, id, join, nodes, token, wait_listed};
-use tests::node::is_root;
-use tests::{Node, Operator, skipped, wait_until};
+use coffer_tests::cluster::{form, id, join, nodes, token, wait_listed};
+use coffer_tests::node::is_root;
+use coffer_tests::{Node, Operator, skipped, wait_until};
 
 #[track_caller]
 fn assert_roots(operator: &Operator, args: &[&str]) {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use pki::pem::pem_to_der;
-use tests::cluster::{form, join, leader, nodes, token};
-use tests::impostor::credentials;
-use tests::{Node, wait_until};
+use coffer_pki::pem::pem_to_der;
+use coffer_tests::cluster::{form, join, leader, nodes, token};
+use coffer_tests::impostor::credentials;
+use coffer_tests::{Node, wait_until};
 
 use super::settled;
 

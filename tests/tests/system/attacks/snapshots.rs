@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::fs;
 
+use coffer_tests::cluster::{form, nodes};
+use coffer_tests::peers::{LogId, SnapshotHead, SnapshotPiece, Vote};
+use coffer_tests::{Impostor, Node};
 use prost::Message;
-use tests::cluster::{form, nodes};
-use tests::peers::{LogId, SnapshotHead, SnapshotPiece, Vote};
-use tests::{Impostor, Node};
 
 use super::{FAR_TERM, go_on, settled};
 
@@ -50,7 +50,7 @@ fn drafts(node: &Node) -> usize {
 
 /// A head that would make whoever takes it up forget all that he has.
 fn head(impostor: &Impostor, nodes: &[Node]) -> SnapshotPiece {
-    let owns = nodes.iter().map(tests::impostor::membership);
+    let owns = nodes.iter().map(coffer_tests::impostor::membership);
     let members = owns.zip(nodes).map(|(own, node)| {
         let addr = node.address().expect("it has one").to_owned();
         (own.raft_id, Member { node_id: own.node.to_string(), addr })

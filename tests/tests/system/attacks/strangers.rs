@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use tests::cluster::{form, join, nodes, token};
-use tests::{Node, wait_until};
+use coffer_tests::cluster::{form, join, nodes, token};
+use coffer_tests::{Node, wait_until};
 
 /// Shakes hands with a manager's node port as OpenSSL does that believes the root alone.
 fn shake(node: &Node, root: &Path, more: &[&str]) -> Option<Output> {
@@ -73,7 +73,7 @@ fn openssl_at_its_strictest_believes_what_managers_serve() {
         std::fs::write(&root, nodes[0].coffer(&["swarm", "ca"]).said()).expect("there is room");
         for node in managers {
             if !believes(node, &root) {
-                return tests::skipped("needs openssl: another judge of certificates");
+                return coffer_tests::skipped("needs openssl: another judge of certificates");
             }
         }
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use pki::csr;
-use pki::key::{KeyDocument, SigningKey};
+use coffer_pki::csr;
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_tests::cluster::{form, leader, nodes, token};
+use coffer_tests::{Impostor, Node, wait_until};
 use prost::Message;
-use tests::cluster::{form, leader, nodes, token};
-use tests::{Impostor, Node, wait_until};
 use tonic::{Code, Status};
 
 use super::settled;
@@ -37,7 +37,7 @@ struct IssueResponse {
 
 /// A request for a certificate over a new key.
 pub(super) fn request() -> Vec<u8> {
-    let random = vault::os::entropy::source();
+    let random = coffer_daemon::os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     csr::make(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
 }

@@ -1,7 +1,7 @@
 //! Restoring a cluster that has autolock.
 
-use tests::wire::Wire;
-use tests::{Node, wait_until};
+use coffer_tests::wire::Wire;
+use coffer_tests::{Node, wait_until};
 
 use super::{IDENTITY, file, save, text};
 use crate::lock::run_unread;
@@ -13,7 +13,7 @@ fn key_in(said: &str) -> String {
     key.unwrap_or_else(|| panic!("no unlock key in {said:?}")).to_owned()
 }
 
-fn unlock(node: &Node, key: &str) -> tests::Run {
+fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
     node.coffer_reading(&["swarm", "unlock"], format!("{key}\n").as_bytes())
 }
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use coffer_tests::cluster::{form, id, leader, nodes, status, text};
+use coffer_tests::{Node, faketime, skipped, wait_for, wait_until};
 use serde_json::Value;
-use tests::cluster::{form, id, leader, nodes, status, text};
-use tests::{Node, faketime, skipped, wait_for, wait_until};
 
 use super::{IDENTITY, OTHER, RECIPIENT, file};
 

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use tests::node::is_root;
-use tests::{Daemon, Node, Run, binaries, skipped};
+use coffer_tests::node::is_root;
+use coffer_tests::{Daemon, Node, Run, binaries, skipped};
 
 use crate::bad_input::SOMEBODY;
 
@@ -149,9 +149,9 @@ fn a_state_directory_of_another_user_is_refused() {
 /// As somebody, or as ourselves if we are nobody special.
 #[test]
 fn without_root_the_daemon_says_how_to_start_it() {
-    let scratch = tests::Scratch::new();
+    let scratch = coffer_tests::Scratch::new();
     let (_, cofferd) = binaries::installed(&scratch);
-    let mut command = tests::node::clean(&cofferd);
+    let mut command = coffer_tests::node::clean(&cofferd);
     if is_root() {
         command.uid(SOMEBODY).gid(SOMEBODY);
     }
@@ -175,7 +175,7 @@ fn a_command_line_that_does_not_parse_ends_with_125() {
         (&["--log-level", "loud"], "[possible values: error, warn, info, debug, trace]"),
         (&["--state-dir"], "--state-dir <DIR>"),
     ] {
-        let run = Run::of(tests::node::clean(&binaries::cofferd()).args(args), b"");
+        let run = Run::of(coffer_tests::node::clean(&binaries::cofferd()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -184,7 +184,7 @@ fn a_command_line_that_does_not_parse_ends_with_125() {
         (&["bogus"], "unrecognized subcommand 'bogus'"),
         (&["service", "create", "--name", "n", "--replicas", "some", "true"], "--replicas <N>"),
     ] {
-        let run = Run::of(tests::node::clean(&binaries::coffer()).args(args), b"");
+        let run = Run::of(coffer_tests::node::clean(&binaries::coffer()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -192,7 +192,7 @@ fn a_command_line_that_does_not_parse_ends_with_125() {
 
 #[test]
 fn a_bad_value_in_the_environment_ends_with_125_as_a_flag_does() {
-    let mut command = tests::node::clean(&binaries::cofferd());
+    let mut command = coffer_tests::node::clean(&binaries::cofferd());
     let run = Run::of(command.env("COFFERD_LOG_LEVEL", "loud"), b"");
     assert_eq!(run.code, Some(125), "{run:?}");
     assert!(run.stderr.contains("--log-level"), "{run:?}");

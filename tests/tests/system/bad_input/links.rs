@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use tests::node::{clean, is_root};
-use tests::{Daemon, Node, skipped};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Daemon, Node, skipped};
 
 /// The same command in a mount namespace of its own, where `/run` is laid out by a script first.
 fn on_another_host(layout: &str, command: &Command) -> Command {

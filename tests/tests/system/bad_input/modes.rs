@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::{Daemon, Node};
+use coffer_tests::{Daemon, Node};
 
 // Case 36.
 #[test]
@@ -35,7 +35,7 @@ fn files_are_closed_under(umask: &str) {
 
 /// The same command, started by a shell that has set its umask.
 fn under_umask(umask: &str, command: &Command) -> Command {
-    let mut shell = tests::node::clean(Path::new("sh"));
+    let mut shell = coffer_tests::node::clean(Path::new("sh"));
     shell.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
     shell.arg(command.get_program()).args(command.get_args());
     shell

@@ -1,10 +1,9 @@
 //! The same for what comes later: rotated values, values that were refused, tokens, keys.
 
-use std::fs;
 use std::sync::atomic::AtomicBool;
-use std::thread;
+use std::{fs, thread};
 
-use tests::{KeyFiles, Node, Scratch, wait_until};
+use coffer_tests::{KeyFiles, Node, Scratch, wait_until};
 
 use super::search::{self, Marker};
 use super::{Passed, nothing_is_found, talkative};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::processes::pids;
-use tests::scratch::random_name;
+use coffer_tests::processes::pids;
+use coffer_tests::scratch::random_name;
 
 /// Bytes compared at once: most of a log's file is zeros.
 const BLOCK: usize = 4096;

@@ -3,17 +3,17 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use tests::cluster::{form, id, join, leader, nodes, token};
-use tests::{Node, wait_until};
+use coffer_tests::cluster::{form, id, join, leader, nodes, token};
+use coffer_tests::{Node, wait_until};
 
-fn coffer(node: &Node, line: &str) -> tests::Run {
+fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
     node.coffer(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
 fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silent_node_is_named() {
-    if !tests::node::is_root() || !Path::new("/dev/fuse").exists() {
-        return tests::skipped("needs root and FUSE: opens are recorded");
+    if !coffer_tests::node::is_root() || !Path::new("/dev/fuse").exists() {
+        return coffer_tests::skipped("needs root and FUSE: opens are recorded");
     }
     let Some(nodes) = nodes::<3>() else { return };
     let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use tests::cluster::{form, leader, nodes, status, wait_for_newer_key};
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::cluster::{form, leader, nodes, status, wait_for_newer_key};
+use coffer_tests::{Daemon, Node, wait_until};
 
 /// Small files of the log: a snapshot is due, and what is behind it goes, after some hundred KiB.
 const SEGMENT: u32 = 65_536;

@@ -1,7 +1,7 @@
 //! Nodes that were away while certificates ended and the root was changed.
 
-use tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
-use tests::{Daemon, Node, faketime, wait_until};
+use coffer_tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
+use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
@@ -9,7 +9,7 @@ const DAY: i64 = 86_400;
 fn timed<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let nodes = nodes::<COUNT>()?;
     if faketime::library().is_none() {
-        tests::skipped("needs libfaketime: another time of day");
+        coffer_tests::skipped("needs libfaketime: another time of day");
         return None;
     }
     Some(nodes.map(|node| {
@@ -58,7 +58,7 @@ fn managers_come_back_after_a_rotation_and_after_a_year() {
     daemons.into_iter().flatten().for_each(Daemon::end);
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::Started::ready);
     wait_until("the managers find each other", || writes(one, "later") && voters(other) == 2);
     wait_until("the worker finds them", || works(&nodes[away]));
     wait_until("it has a certificate again", || end(&nodes[away]) > 0);

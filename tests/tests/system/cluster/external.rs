@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use tests::cluster::{id, join, nodes, token};
-use tests::{Authority, Node, Run};
+use coffer_tests::cluster::{id, join, nodes, token};
+use coffer_tests::{Authority, Node, Run};
 
 fn root(node: &Node) -> String {
     node.coffer(&["swarm", "ca"]).said()

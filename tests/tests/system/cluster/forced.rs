@@ -1,7 +1,7 @@
 //! A new cluster that is forced out of what one manager holds.
 
-use tests::cluster::{form, id, join, leader, listed, nodes, token, voters};
-use tests::{Daemon, wait_until};
+use coffer_tests::cluster::{form, id, join, leader, listed, nodes, token, voters};
+use coffer_tests::{Daemon, wait_until};
 
 // Case 48.
 #[test]

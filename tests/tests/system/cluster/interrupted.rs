@@ -5,10 +5,10 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::time::Duration;
 
+use coffer_tests::cluster::{form, nodes, status};
+use coffer_tests::processes::{Process, first_with_argument};
+use coffer_tests::{Node, holds_for, wait_for, wait_until};
 use rustix::process::Signal;
-use tests::cluster::{form, nodes, status};
-use tests::processes::{Process, first_with_argument};
-use tests::{Node, holds_for, wait_for, wait_until};
 
 /// Runs a command until it waits for the node's task to stop, then kills the client. Returns the
 /// task, which runs until the test kills it.

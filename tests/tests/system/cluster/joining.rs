@@ -1,9 +1,9 @@
 //! Joining: with which token, by whom, and what it leaves.
 
-use pki::token::{JoinToken, RootDigest};
-use tests::cluster::{form, join, nodes, token, voters};
-use tests::proxy::door;
-use tests::{Node, faketime, wait_until};
+use coffer_pki::token::{JoinToken, RootDigest};
+use coffer_tests::cluster::{form, join, nodes, token, voters};
+use coffer_tests::proxy::door;
+use coffer_tests::{Node, faketime, wait_until};
 
 const HOUR: i64 = 3_600;
 const NO_TOKEN: &str = "A valid join token is necessary to join this cluster";
@@ -73,7 +73,7 @@ fn a_token_that_does_not_fit_joins_nobody() {
 fn a_node_whose_clock_is_off_is_told_by_how_much() {
     let Some([first, second]) = nodes::<2>() else { return };
     if faketime::library().is_none() {
-        return tests::skipped("needs libfaketime: another time of day");
+        return coffer_tests::skipped("needs libfaketime: another time of day");
     }
     let environment = faketime::environment(&second).expect("it is there");
     let second = second.with_environment(environment);
@@ -124,7 +124,7 @@ fn managers_join_by_tokens_that_end() {
         let expected = "manager good 1\nworker good 0/1\nmanager used up 1/1\n";
         assert_eq!(listed, expected, "the newest first");
     }
-    let id = tests::cluster::id(third);
+    let id = coffer_tests::cluster::id(third);
     wait_until("it is demoted", || first.coffer(&["node", "demote", &id]).code == Some(0));
     let left = second.coffer(&["swarm", "join-token", "ls", "--format", "{{.Status}}"]).said();
     assert_eq!(left, "revoked\ngood\nrevoked\n", "who was demoted may have seen them");

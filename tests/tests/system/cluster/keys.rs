@@ -1,7 +1,7 @@
 //! The data key, between managers.
 
-use tests::cluster::{form, leader, nodes, wait_for_newer_key};
-use tests::{Daemon, Node};
+use coffer_tests::cluster::{form, leader, nodes, wait_for_newer_key};
+use coffer_tests::{Daemon, Node};
 
 fn shown(node: &Node) -> String {
     node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout

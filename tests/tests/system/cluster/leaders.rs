@@ -4,11 +4,11 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use coffer_core::limits::LEADER_SILENT_MS;
+use coffer_tests::cluster::{form, leader, leader_of, nodes, status, text};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cluster::{form, leader, leader_of, nodes, status, text};
-use tests::wait::PATIENCE;
-use tests::{Daemon, Node, Run, binaries, wait_until};
-use vault_core::limits::LEADER_SILENT_MS;
 
 /// How long writes may wait for another leader on a very busy machine; on an idle one it is well below a second
 /// (docs/notes/performance.md).

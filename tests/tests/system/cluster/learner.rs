@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tests::cluster::{form, join, leader, nodes, token, voters};
-use tests::wait::Over;
-use tests::wire::field;
-use tests::{Wire, wait_until};
+use coffer_tests::cluster::{form, join, leader, nodes, token, voters};
+use coffer_tests::wait::Over;
+use coffer_tests::wire::field;
+use coffer_tests::{Wire, wait_until};
 
 /// About 40 MB of values.
 const SECRETS: usize = 80;

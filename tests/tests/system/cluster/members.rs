@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use tests::cluster::{
+use coffer_tests::cluster::{
     form, id, join, leader, listed, nodes, token, voters, wait_for_newer_key, wait_for_write,
     wait_listed,
 };
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, wait_until};
 
 fn demoting(is_leader: bool, is_by_itself: bool) {
     let Some(nodes) = nodes::<3>() else { return };

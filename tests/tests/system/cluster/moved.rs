@@ -5,13 +5,13 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
-use tests::cluster::{
+use coffer_tests::cluster::{
     add_worker, form, id, join, leader, listed, nodes, status, text, token, voters,
 };
-use tests::hosts::Hosts;
-use tests::node::own_address;
-use tests::peers::AdmitRequest;
-use tests::{Daemon, Impostor, Node, wait_until};
+use coffer_tests::hosts::Hosts;
+use coffer_tests::node::own_address;
+use coffer_tests::peers::AdmitRequest;
+use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use tonic::Code;
 
 /// Three managers that vote.

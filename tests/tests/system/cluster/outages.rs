@@ -1,8 +1,10 @@
 //! A manager misses a change of keys, and then the whole cluster goes down. Any majority that
 //! starts again must serve, even if it includes the outdated manager.
 
-use tests::cluster::{form, id, leader, listed, nodes, status, wait_for_newer_key, wait_for_write};
-use tests::{Daemon, Node, faketime, wait_until};
+use coffer_tests::cluster::{
+    form, id, leader, listed, nodes, status, wait_for_newer_key, wait_for_write,
+};
+use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 use super::away::write_past;
 
@@ -12,7 +14,7 @@ const DAY_SECS: i64 = 86_400;
 fn nodes_with_clocks() -> Option<[Node; 3]> {
     let nodes = nodes::<3>()?;
     if faketime::library().is_none() {
-        tests::skipped("needs libfaketime to set the clocks");
+        coffer_tests::skipped("needs libfaketime to set the clocks");
         return None;
     }
     Some(nodes.map(|node| {

@@ -1,9 +1,9 @@
 //! What a change of the root leaves behind: on a disk that was full, on all disks, and in a backup.
 
-use pki::identity::{IdentityError, pem_to_der, verify_chain};
-use tests::cluster::{form, nodes};
-use tests::impostor::credentials;
-use tests::{KeyFiles, Node, wait_until};
+use coffer_pki::identity::{IdentityError, pem_to_der, verify_chain};
+use coffer_tests::cluster::{form, nodes};
+use coffer_tests::impostor::credentials;
+use coffer_tests::{KeyFiles, Node, wait_until};
 
 const IDENTITY: &str = "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSKMP32K";
 const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
@@ -53,6 +53,6 @@ fn a_full_disk_delays_a_change_of_the_root_and_no_disk_keeps_the_old_key() {
     assert_eq!(root(&third), old);
     let chain = pem_to_der(&credentials(&third).chain).expect("it is PEM");
     let chain: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
-    let now_secs = vault::os::clock::now().secs();
+    let now_secs = coffer_daemon::os::clock::now().secs();
     assert_eq!(verify_chain(&chain, &root(first), now_secs), Err(IdentityError::UnknownIssuer));
 }

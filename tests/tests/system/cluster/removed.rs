@@ -1,7 +1,7 @@
 //! Managers that were removed while they were down, and the guards of `--force-new-cluster`.
 
-use tests::cluster::{form, id, nodes, voters, wait_for_write};
-use tests::wait_until;
+use coffer_tests::cluster::{form, id, nodes, voters, wait_for_write};
+use coffer_tests::wait_until;
 
 const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
 

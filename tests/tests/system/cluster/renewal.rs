@@ -1,7 +1,7 @@
 //! Certificates end after 90 days; managers renew their own long before.
 
-use tests::cluster::{form, id, join, listed, nodes, status, token};
-use tests::{Daemon, Node, faketime, wait_until};
+use coffer_tests::cluster::{form, id, join, listed, nodes, status, token};
+use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
@@ -25,7 +25,7 @@ fn writes(node: &Node, name: &str) -> bool {
 fn managers_renew_their_certificates_and_outlive_the_first_ones() {
     let Some(nodes) = nodes::<3>() else { return };
     if faketime::library().is_none() {
-        return tests::skipped("needs libfaketime: another time of day");
+        return coffer_tests::skipped("needs libfaketime: another time of day");
     }
     let nodes = nodes.map(|node| {
         let environment = faketime::environment(&node).expect("it is there");
@@ -37,7 +37,7 @@ fn managers_renew_their_certificates_and_outlive_the_first_ones() {
     // Past four fifths of 90 days everybody is due.
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(tests::daemon::Started::ready);
+    let daemons = started.map(coffer_tests::daemon::Started::ready);
     for (node, first) in nodes.iter().zip(first) {
         wait_until("it is renewed", || end(node).is_some_and(|end| end > first + 70 * DAY));
     }
@@ -53,7 +53,7 @@ fn managers_renew_their_certificates_and_outlive_the_first_ones() {
     }
     daemons.into_iter().for_each(Daemon::end);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::Started::ready);
     wait_until("they find each other again", || writes(&nodes[0], "again"));
     for node in &nodes {
         let log = std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("it is there");
@@ -66,7 +66,7 @@ fn managers_renew_their_certificates_and_outlive_the_first_ones() {
 fn a_certificate_that_cannot_be_written_is_tried_again_and_locks_nobody_out() {
     let Some(nodes) = nodes::<3>() else { return };
     if faketime::library().is_none() {
-        return tests::skipped("needs libfaketime: another time of day");
+        return coffer_tests::skipped("needs libfaketime: another time of day");
     }
     let nodes = nodes.map(|node| {
         let environment = faketime::environment(&node).expect("it is there");
@@ -77,7 +77,7 @@ fn a_certificate_that_cannot_be_written_is_tried_again_and_locks_nobody_out() {
     let in_the_way = nodes[1].state_dir().join("cluster/identity.new");
     std::fs::create_dir(&in_the_way).expect("the directory is ours");
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(tests::daemon::Started::ready);
+    let daemons = started.map(coffer_tests::daemon::Started::ready);
     let failed = || daemons[1].log().matches("certificate could not be renewed").count();
     wait_until("it fails three times", || failed() >= 3);
     assert!(writes(&nodes[1], "meanwhile"), "{}", daemons[1].log());
@@ -108,7 +108,7 @@ fn node_renew_rotates_one_certificate_on_demand() {
 
     // With a third manager, one can be down.
     by.coffer(&["node", "promote", &ids[2]]).said();
-    wait_until("three managers vote", || tests::cluster::voters(by) == 3);
+    wait_until("three managers vote", || coffer_tests::cluster::voters(by) == 3);
     daemons.remove(0).end();
     wait_until("it is down", || listed(by, &ids[0]).starts_with("Down"));
     by.coffer(&["node", "renew", "-d", &ids[0]]).said();

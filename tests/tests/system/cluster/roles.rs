@@ -4,13 +4,13 @@
 use std::fs::{self, File};
 use std::process::Stdio;
 
-use rustix::process::Signal;
-use tests::cluster::{
+use coffer_tests::cluster::{
     add_worker, form, has_session, id, join, leader, listed, nodes, token, voters, wait_for_write,
 };
-use tests::node::{is_root, own_address};
-use tests::proxy::{Proxies, Rule};
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::node::{is_root, own_address};
+use coffer_tests::proxy::{Proxies, Rule};
+use coffer_tests::{Daemon, Node, wait_until};
+use rustix::process::Signal;
 
 /// Slows the two steps of a membership change enough for a fault to land between them.
 const DELAY_MS: u64 = 40;
@@ -46,7 +46,7 @@ struct Pair<'a> {
 impl<'a> Pair<'a> {
     fn nodes() -> Option<[Node; 2]> {
         if !is_root() {
-            tests::skipped("needs root: the proxies identify a caller through /proc");
+            coffer_tests::skipped("needs root: the proxies identify a caller through /proc");
             return None;
         }
         Some(nodes::<2>()?.map(|node| node.behind(&own_address())))

@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use tests::cluster::{add_worker, form, leader, nodes, token};
-use tests::wait::Over;
-use tests::{Daemon, Node, Run, wait_until};
+use coffer_tests::cluster::{add_worker, form, leader, nodes, token};
+use coffer_tests::wait::Over;
+use coffer_tests::{Daemon, Node, Run, wait_until};
 
 fn root(node: &Node) -> String {
     node.coffer(&["swarm", "ca"]).said()
@@ -112,7 +112,7 @@ fn a_rotation_is_taken_back_and_the_next_one_goes_through() {
     // What is on the disks by now is enough to find each other again.
     daemons.into_iter().for_each(Daemon::end);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::Started::ready);
     wait_until("they find each other again", || {
         nodes[1].coffer_reading(&["secret", "create", "again", "-"], b"value").code == Some(0)
     });

@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use tests::hosts::Hosts;
-use tests::reader::{self, heard};
-use tests::{Node, cluster, wait_until};
+use coffer_tests::hosts::Hosts;
+use coffer_tests::reader::{self, heard};
+use coffer_tests::{Node, cluster, wait_until};
 
 /// From the answer to the last open that gives the one before. In a release build it is some milliseconds (docs/notes/performance.md);
 /// this one runs beside other tests.
@@ -16,7 +16,7 @@ fn rotate(by: &Node, value: &str) -> f64 {
     fs::write(&file, value).unwrap();
     let file = file.display();
     by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).said();
-    Duration::from_nanos(vault::os::clock::now().nanos()).as_secs_f64()
+    Duration::from_nanos(coffer_daemon::os::clock::now().nanos()).as_secs_f64()
 }
 
 #[test]
@@ -62,5 +62,5 @@ fn a_rotation_reaches_tasks_on_three_hosts_whole_and_at_once() {
     }
     first.coffer(&["secret", "rollback", "a", "b"]).said();
     wait_until("all three read the one before", || reached("v7") == 6);
-    daemons.into_iter().rev().for_each(tests::Daemon::end);
+    daemons.into_iter().rev().for_each(coffer_tests::Daemon::end);
 }

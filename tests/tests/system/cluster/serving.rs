@@ -1,7 +1,7 @@
 //! Any manager takes any request, and reads what any other has acknowledged.
 
-use tests::Node;
-use tests::cluster::{form, nodes};
+use coffer_tests::Node;
+use coffer_tests::cluster::{form, nodes};
 
 #[test]
 fn any_manager_takes_any_request_and_reads_what_another_acknowledged() {
@@ -48,7 +48,7 @@ fn what_a_follower_passed_on_is_recorded_everywhere() {
             tail.lines().any(|line| line.contains("Secrets/Create") && line.contains(&id))
         };
         for node in &nodes {
-            tests::wait_until("it is recorded", || is_recorded(node));
+            coffer_tests::wait_until("it is recorded", || is_recorded(node));
         }
     }
 }
@@ -65,7 +65,7 @@ fn a_manager_shows_what_it_knows_to_whoever_asks_for_no_more() {
         let seen = node.coffer(&["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"]);
         assert_eq!(seen.word(), "first");
     }
-    daemons.drain(1..).for_each(tests::Daemon::kill);
+    daemons.drain(1..).for_each(coffer_tests::Daemon::kill);
     let alone = &nodes[0];
     assert!(alone.coffer(&["secret", "ls"]).stderr.contains("does not have a leader"));
     let node_id =

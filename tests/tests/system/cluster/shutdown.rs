@@ -3,10 +3,10 @@
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use tests::Node;
-use tests::cluster::nodes;
-use tests::http2::PREFACE;
-use tests::stranger::{Stranger, port};
+use coffer_tests::Node;
+use coffer_tests::cluster::nodes;
+use coffer_tests::http2::PREFACE;
+use coffer_tests::stranger::{Stranger, port};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[test]
@@ -14,7 +14,7 @@ fn daemons_in_tests_have_several_worker_threads() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     let wanted = std::env::var("TOKIO_WORKER_THREADS").map_or(4, |count| count.parse().unwrap());
-    tests::wait_until("all worker threads run", || {
+    coffer_tests::wait_until("all worker threads run", || {
         let threads = fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
         let names =
             threads.filter_map(|one| fs::read_to_string(one.ok()?.path().join("comm")).ok());

@@ -1,10 +1,10 @@
 //! Tasks on workers: what they were granted comes to them, changes under them, and stays while no manager is there; what
 //! they write is read at any manager.
 
+use coffer_tests::cluster::{form, id, join, leader_of, nodes, status, token, wait_listed};
+use coffer_tests::processes::first_with_argument;
+use coffer_tests::{Node, wait_until};
 use serde_json::Value;
-use tests::cluster::{form, id, join, leader_of, nodes, status, token, wait_listed};
-use tests::processes::first_with_argument;
-use tests::{Node, wait_until};
 
 /// Says what it reads each time that it changes.
 const READER: &str = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";

@@ -1,9 +1,9 @@
 //! Workers that run `cofferd`: joining, sessions that outlive managers, leaving, and becoming a manager.
 
-use tests::cluster::{
+use coffer_tests::cluster::{
     form, id, join, leader, leader_of, listed, nodes, status, text, token, voters, wait_listed,
 };
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, wait_until};
 
 const NO_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used";
 

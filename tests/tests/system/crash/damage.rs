@@ -3,9 +3,9 @@
 
 use std::time::Instant;
 
-use tests::disk::chance::Chance;
-use tests::disk::{FaultyDisk, Image};
-use vault::storage::log::{LogError, Record};
+use coffer_daemon::storage::log::{LogError, Record};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::{FaultyDisk, Image};
 
 use crate::crash::model::{Known, Story, at, entry, open, open_as, vote, write};
 

@@ -4,11 +4,11 @@
 use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
 
+use coffer_daemon::storage::log::{LogError, Record};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::{Call, Failure, FaultyDisk};
 use rustix::io::Errno;
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use tests::disk::{Call, Failure, FaultyDisk};
-use vault::storage::log::{LogError, Record};
 
 use crate::crash::model::{Known, at, entry, open, submit, vote, write};
 

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use tests::disk::FaultyDisk;
-use tests::disk::Operation;
-use tests::disk::chance::Chance;
-use vault::storage::diskkey::DiskKey;
-use vault::storage::log::{
+use coffer_daemon::storage::diskkey::DiskKey;
+use coffer_daemon::storage::log::{
     self, BATCH_ALIGN, Fault, LogError, LogKey, LogWriter, Options, Position, Record, Recovered,
     Submission, Vote,
 };
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::{FaultyDisk, Operation};
 
 /// A header, an opening, four batches of one block and a seal.
 pub const OPTIONS: Options =

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use tests::disk::{FaultyDisk, Operation};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::model::{entry, life, open, write};
 

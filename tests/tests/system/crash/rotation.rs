@@ -6,26 +6,27 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tests::Scratch;
-use tests::disk::power::{Fate, Outage};
-use tests::disk::{FaultyDisk, Image, Operation};
-use tests::wait::PATIENCE;
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::seal::{Epoch, Plaintext};
+use coffer_core::versioned::{Class, VersionLimit};
+use coffer_daemon::controllers::data_key_rotation::keep_keys;
+use coffer_daemon::manager::{
+    Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster,
+};
+use coffer_daemon::os::disk_space::Space;
+use coffer_daemon::raft::View;
+use coffer_daemon::storage::diskkey::{self, DiskKey};
+use coffer_daemon::storage::folder::Folder;
+use coffer_daemon::storage::keyring::{self, Keyring};
+use coffer_daemon::storage::node::{self, Membership};
+use coffer_daemon::storage::peer::{self, PeerKeys};
+use coffer_daemon::storage::{identity, log};
+use coffer_tests::Scratch;
+use coffer_tests::disk::power::{Fate, Outage};
+use coffer_tests::disk::{FaultyDisk, Image, Operation};
+use coffer_tests::wait::PATIENCE;
 use tokio::task::JoinHandle;
-use vault::controllers::data_key_rotation::keep_keys;
-use vault::manager::{Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster};
-use vault::os::disk_space::Space;
-use vault::raft::View;
-use vault::storage::diskkey::{self, DiskKey};
-use vault::storage::folder::Folder;
-use vault::storage::identity;
-use vault::storage::keyring::{self, Keyring};
-use vault::storage::log;
-use vault::storage::node::{self, Membership};
-use vault::storage::peer::{self, PeerKeys};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::seal::{Epoch, Plaintext};
-use vault_core::versioned::{Class, VersionLimit};
 
 /// More than one command of `Reseal` holds.
 const SIZES: [usize; 7] = [1, 16, 5_000, 400_000, 400_000, 400_000, 100];
@@ -115,7 +116,7 @@ fn limits(scratch: &Scratch) -> Limits {
         space,
         log,
         meters: Arc::default(),
-        audit: vault::audit::Settings::default(),
+        audit: coffer_daemon::audit::Settings::default(),
     }
 }
 

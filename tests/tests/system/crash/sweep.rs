@@ -3,10 +3,10 @@
 use std::ops::RangeInclusive;
 use std::time::Instant;
 
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use tests::disk::{FaultyDisk, Operation};
-use vault::storage::log::Record;
+use coffer_daemon::storage::log::Record;
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::model::{
     Known, Log, Story, acknowledged, at, entry, handed_over, life, open, write,

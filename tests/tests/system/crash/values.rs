@@ -3,13 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use tests::Scratch;
-use tests::disk::{FaultyDisk, Operation};
-use vault::manager::{NewSecret, NextVersion, Readers, RequestContext};
-use vault::storage::{keyring, node};
-use vault_core::name::SecretName;
-use vault_core::seal::{Kind, Plaintext};
-use vault_core::versioned::{Class, VersionLimit};
+use coffer_core::name::SecretName;
+use coffer_core::seal::{Kind, Plaintext};
+use coffer_core::versioned::{Class, VersionLimit};
+use coffer_daemon::manager::{NewSecret, NextVersion, Readers, RequestContext};
+use coffer_daemon::storage::{keyring, node};
+use coffer_tests::Scratch;
+use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::rotation::{Running, cluster};
 
@@ -44,7 +44,7 @@ async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
     let manager = &running.manager;
     let draft = |at| NewSecret {
         name: SecretName::parse(&format!("n{at}")).unwrap(),
-        labels: vault_core::labels::Labels::default(),
+        labels: coffer_core::labels::Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
         driver: None,

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use tests::disk::chance::Chance;
-use tests::disk::power::Outage;
-use tests::disk::{FaultyDisk, Image, Operation};
-use vault::storage::folder::{Folder, replace};
-use vault::storage::keyring::Keyring;
-use vault::storage::snapshot::{SnapshotWriter, read_records};
-use vault_core::id::ClusterId;
+use coffer_core::id::ClusterId;
+use coffer_daemon::storage::folder::{Folder, replace};
+use coffer_daemon::storage::keyring::Keyring;
+use coffer_daemon::storage::snapshot::{SnapshotWriter, read_records};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::{FaultyDisk, Image, Operation};
 
 const NAME: &str = "file";
 

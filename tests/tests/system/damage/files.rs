@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use tests::{Daemon, Node};
-use vault::storage::log::BATCH_ALIGN;
-use vault::storage::{diskkey, keyring, node};
+use coffer_daemon::storage::log::BATCH_ALIGN;
+use coffer_daemon::storage::{diskkey, keyring, node};
+use coffer_tests::{Daemon, Node};
 
 use crate::damage::{assert_names, cluster, ended_cluster};
 

@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use tests::node::clean;
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::node::clean;
+use coffer_tests::{Daemon, Node, wait_until};
 
 use crate::damage::{assert_names, cluster, ended_cluster, read};
 

@@ -1,14 +1,14 @@
 //! New versions that some tasks read first.
 
-use tests::{Node, wait_until};
+use coffer_tests::{Node, wait_until};
 
 use crate::end_to_end::delivery::once_able;
 
 #[test]
 fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        return tests::skipped("needs root and /dev/fuse");
+    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        return coffer_tests::skipped("needs root and /dev/fuse");
     }
     let daemon = node.start_cluster();
     node.secret("pw", b"one");

@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use tests::binaries::{folder, source_tree};
-use tests::node::{clean, is_root};
-use tests::packages::debian_root;
-use tests::processes::{first_with_argument, with_argument};
-use tests::{Run, Scratch, skipped, wait_until};
+use coffer_tests::binaries::{folder, source_tree};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::packages::debian_root;
+use coffer_tests::processes::{first_with_argument, with_argument};
+use coffer_tests::{Run, Scratch, skipped, wait_until};
 
 /// What it may take from a clean machine to a secret in a running service.
 const FIRST_SECRET: Duration = Duration::from_secs(60);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
-use tests::scratch::random_number;
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::scratch::random_number;
+use coffer_tests::{Daemon, Node, wait_until};
 
 const ROUNDS: usize = 20;
 const CLIENTS: usize = 3;

@@ -8,13 +8,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use coffer_tests::scratch::random_name;
+use coffer_tests::supervisor::kill_daemon;
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Daemon, Node, Operator, cluster, wait_until};
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, socket_with,
 };
-use tests::scratch::random_name;
-use tests::supervisor::kill_daemon;
-use tests::wait::PATIENCE;
-use tests::{Daemon, Node, Operator, cluster, wait_until};
 
 /// What systemd takes for all credentials of a unit. With more, the unit does not start.
 const UNIT_BYTES_MAX: usize = 1 << 20;
@@ -23,8 +23,8 @@ const SILENT: usize = 70;
 
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
-    if !tests::node::is_root() {
-        tests::skipped("needs root, as whom systemd reads credentials");
+    if !coffer_tests::node::is_root() {
+        coffer_tests::skipped("needs root, as whom systemd reads credentials");
         return None;
     }
     Some(node)

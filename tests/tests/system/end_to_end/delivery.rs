@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use coffer_tests::processes::first_with_argument;
+use coffer_tests::{Node, Run, wait_for, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
-use tests::processes::first_with_argument;
-use tests::{Node, Run, wait_for, wait_until};
 
 /// Tasks get their secrets by FUSE, and this process may look at them.
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
-    if !tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
-        tests::skipped("needs root and /dev/fuse");
+    if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
+        coffer_tests::skipped("needs root and /dev/fuse");
         return None;
     }
     Some(node)

@@ -4,8 +4,8 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use tests::node::{clean, has_user_namespaces, is_root};
-use tests::{Run, Scratch, binaries, processes, skipped};
+use coffer_tests::node::{clean, has_user_namespaces, is_root};
+use coffer_tests::{Run, Scratch, binaries, processes, skipped};
 
 /// A user without rights, who need not have a name.
 const SOMEBODY: u32 = 61_237;
@@ -54,7 +54,7 @@ fn shows_and_leaves_nothing(scratch: &Scratch, coffer: &mut Command) {
     assert!(left.is_empty(), "{left:?}");
     let running = processes::with_argument(scratch.name());
     assert!(running.is_empty(), "processes {running:?} still run");
-    tests::wait_until_none("new mounts", || {
+    coffer_tests::wait_until_none("new mounts", || {
         processes::mounts().difference(&before).cloned().collect()
     });
 }

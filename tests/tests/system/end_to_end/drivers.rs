@@ -1,13 +1,12 @@
 //! Secrets whose values a plugin gives, over its socket.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::{Arc, Mutex};
-use std::thread;
+use std::{fs, thread};
 
+use coffer_tests::{Node, wait_until};
 use serde_json::{Value, json};
-use tests::{Node, wait_until};
 
 /// What a plugin answers, and what it was asked.
 #[derive(Clone, Default)]

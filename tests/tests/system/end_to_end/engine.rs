@@ -5,7 +5,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::thread;
 
-use tests::{Node, cluster, wait_until};
+use coffer_tests::{Node, cluster, wait_until};
 
 const SILENT: &str = "(Docker does not answer)";
 

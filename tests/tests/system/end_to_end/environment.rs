@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use coffer_tests::trace::may_read_memory_of;
+use coffer_tests::{Daemon, Node, Run};
 use serde_json::Value;
-use tests::trace::may_read_memory_of;
-use tests::{Daemon, Node, Run};
 
 /// Says which value it has, and not the value.
 const SAY: &str = "printf %s \"$DB\" | sha256sum";

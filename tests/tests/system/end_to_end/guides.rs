@@ -9,10 +9,10 @@ use std::process::{Child, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use tests::engine::Engine;
-use tests::hosts::{Hosts, on};
-use tests::node::clean;
-use tests::{Run, Scratch, binaries, wait_until};
+use coffer_tests::engine::Engine;
+use coffer_tests::hosts::{Hosts, on};
+use coffer_tests::node::clean;
+use coffer_tests::{Run, Scratch, binaries, wait_until};
 
 mod steps;
 

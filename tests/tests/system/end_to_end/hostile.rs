@@ -5,7 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use tests::{Daemon, Node, skipped, wait_for, wait_until};
+use coffer_tests::{Daemon, Node, skipped, wait_for, wait_until};
 
 /// Prints how each of its arguments ends: `ok`, or the name of an error.
 const TRYING: &str = r#"
@@ -31,7 +31,7 @@ print("threads:", count, flush=True)
 
 /// A node of root's with Python for its tasks, whose daemon has control groups.
 fn node_with(environment: &[(&str, &str)]) -> Option<Node> {
-    if !tests::node::is_root() {
+    if !coffer_tests::node::is_root() {
         skipped("needs root, who has control groups");
         return None;
     }
@@ -104,7 +104,7 @@ fn a_task_gets_no_namespace_no_raw_socket_and_none_of_the_kernels_wide_doors() {
 
 #[test]
 fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
-    let api = tests::node::own_address();
+    let api = coffer_tests::node::own_address();
     let api = api.rsplit_once(':').unwrap().0;
     let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
     let Some(_daemon) = started(&node, "can reach the node port") else { return };

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use tests::hosts::{Hosts, on};
-use tests::{Node, Run, binaries, packages, skipped, wait_until};
+use coffer_tests::hosts::{Hosts, on};
+use coffer_tests::{Node, Run, binaries, packages, skipped, wait_until};
 
 const KEY: &str = "-----BEGIN KEY-----\n<\"a\\b\">\u{e4}\n-----END KEY-----\n";
 

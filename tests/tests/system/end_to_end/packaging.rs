@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::binaries::{folder, source_tree};
-use tests::node::{clean, is_root};
-use tests::{Daemon, Node, Run, Scratch, skipped};
+use coffer_tests::binaries::{folder, source_tree};
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Daemon, Node, Run, Scratch, skipped};
 
 /// Runs a target of the `Makefile` for the programs that are tested, and gives what it says.
 #[track_caller]

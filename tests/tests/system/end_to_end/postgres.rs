@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use tests::node::{clean, is_root, own_address};
-use tests::packages::debian_image;
-use tests::{Node, skipped, wait_until};
+use coffer_tests::node::{clean, is_root, own_address};
+use coffer_tests::packages::debian_image;
+use coffer_tests::{Node, skipped, wait_until};
 
 /// Runs the server from the root `$1` at the address `$2`, until standard input ends. The user
 /// "app" has the password "two".

@@ -1,6 +1,6 @@
 //! `audit reads` gives a complete answer, or says what is missing.
 
-use tests::{Node, Run, wait_until};
+use coffer_tests::{Node, Run, wait_until};
 
 fn readers(node: &Node, format: &str) -> Run {
     node.coffer(&["audit", "reads", "--format", format, "pw"])
@@ -9,8 +9,8 @@ fn readers(node: &Node, format: &str) -> Run {
 #[test]
 fn reads_are_summarized_by_reader_and_version_with_their_login_user() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root");
     }
     let daemon = node.start_cluster();
     node.secret("pw", b"one");

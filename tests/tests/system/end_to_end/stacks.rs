@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::{Node, Run, wait_until};
+use coffer_tests::{Node, Run, wait_until};
 
 const FILE: &str = r#"
 services:

@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use coffer_tests::Node;
 use rustix::fs::{FallocateFlags, fallocate};
-use tests::Node;
 
 const STARTS: u64 = 30;
 /// What one start may leave for good: what it wrote, in blocks.

@@ -4,16 +4,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use coffer_tests::processes::{first_with_argument, with_argument};
+use coffer_tests::supervisor::{assert_reads_survived, daemon, kill_daemon, wait_for_another};
+use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
 use rustix::process::Signal;
-use tests::processes::{first_with_argument, with_argument};
-use tests::supervisor::{assert_reads_survived, daemon, kill_daemon, wait_for_another};
-use tests::{Daemon, Node, binaries, wait_for, wait_until};
 
 /// The node's daemon below a supervisor. `None`, said aloud, where tasks cannot be kept.
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
-    if !tests::node::is_root() {
-        tests::skipped("a supervisor needs root");
+    if !coffer_tests::node::is_root() {
+        coffer_tests::skipped("a supervisor needs root");
         return None;
     }
     Some(node)
@@ -69,7 +69,7 @@ fn a_task_outlives_its_daemon_on_a_kernel_without_secret_memory() {
     // For this thread and what it starts.
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            vault_memory::filters::install_seccomp(&without).unwrap();
+            coffer_memory::filters::install_seccomp(&without).unwrap();
             let supervisor = supervised(&node);
             node.service("web", &["pw"], "while sleep 0.1; do cat /run/secrets/pw; echo; done");
             node.logs_with("web", "one");
@@ -186,7 +186,7 @@ fn a_task_goes_on_under_a_locked_manager_and_ends_when_that_leaves() {
 fn whoever_waits_for_a_change_is_woken_under_another_daemon() {
     let Some(node) = node() else { return };
     if Command::new("python3").arg("--version").output().is_err() {
-        return tests::skipped("python3 is needed to wait for a file");
+        return coffer_tests::skipped("python3 is needed to wait for a file");
     }
     let supervisor = supervised(&node);
     let program = "import os,select\n\

@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use coffer_tests::processes::{first_with_argument, with_argument};
+use coffer_tests::{Daemon, Node, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::processes::{first_with_argument, with_argument};
-use tests::{Daemon, Node, wait_for, wait_until};
 
 #[test]
 fn two_replicas_run_and_each_reads_the_secret() {
@@ -57,7 +57,7 @@ fn a_task_is_what_its_service_says() {
     let user = ["--user", "61234:61235"];
     // Without root there is one user for all.
     let (ids, user) =
-        if tests::node::is_root() { ("61234:61235", &user[..]) } else { ("0:0", &[][..]) };
+        if coffer_tests::node::is_root() { ("61234:61235", &user[..]) } else { ("0:0", &[][..]) };
     create.extend(user);
     let command = [&create[..], &["--", "sh", "-c", say]].concat();
     wait_until("the cluster's level has risen", || node.coffer(&command).code == Some(0));
@@ -114,7 +114,7 @@ fn a_service_is_updated_scaled_rolled_back_and_signalled() {
     node.coffer(&["service", "scale", "web=1"]).said();
     wait_until("one is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
-    if Path::new("/dev/fuse").exists() && tests::node::is_root() {
+    if Path::new("/dev/fuse").exists() && coffer_tests::node::is_root() {
         node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
         node.logs_with("web", "got two");
     }
@@ -203,7 +203,7 @@ fn a_task_that_no_node_takes_is_listed_with_the_reason() {
     let expected = format!("web.1 \"sleep 1000\" Pending \"{why}\"\n");
     wait_until("it waits for a node", || tasks() == expected);
     assert_eq!(node.coffer(&["service", "ps", "-q", "web"]).said(), "", "it has no ID yet");
-    let own = tests::cluster::id(&node);
+    let own = coffer_tests::cluster::id(&node);
     node.coffer(&["node", "update", "--label-add", "disk=ssd", &own]).said();
     wait_until("the node takes it", || tasks().contains(" Running "));
     assert_eq!(tasks().lines().count(), 1);
@@ -226,16 +226,16 @@ fn a_command_that_is_not_there_is_told_in_the_list_of_tasks() {
 #[test]
 fn a_command_listens_on_the_low_ports_that_its_node_opens_and_on_no_others() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, who alone opens low ports");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root, who alone opens low ports");
     }
     let lacks = |program: &str, flag: &str| Command::new(program).arg(flag).output().is_err();
     if lacks("python3", "--version") || lacks("ip", "-V") {
-        return tests::skipped("needs python3 and ip");
+        return coffer_tests::skipped("needs python3 and ip");
     }
     let daemon = node.cofferd();
     // On a network of its own: the setting is that of a network, and this host's ports may be taken.
-    let mut shell = tests::node::clean(Path::new("unshare"));
+    let mut shell = coffer_tests::node::clean(Path::new("unshare"));
     let lines = "echo 80 > /proc/sys/net/ipv4/ip_unprivileged_port_start && ip link set lo up && \
                  exec \"$0\" \"$@\"";
     shell.args(["--net", "sh", "-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
@@ -319,7 +319,7 @@ fn a_new_cluster_does_at_once_all_that_it_can() {
     node.coffer(&["swarm", "init"]).said();
     let status = node.coffer(&["status", "--format", "json"]).stdout;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
-    assert_eq!(status["FeatureLevel"], vault_core::feature::Level::known().0);
+    assert_eq!(status["FeatureLevel"], coffer_core::feature::Level::known().0);
     daemon.end();
 }
 

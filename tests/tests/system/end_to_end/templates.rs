@@ -1,7 +1,7 @@
 //! Values that are filled in for each task.
 
+use coffer_tests::Node;
 use serde_json::Value;
-use tests::Node;
 
 use crate::end_to_end::delivery::once_able;
 
@@ -54,7 +54,7 @@ fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
     node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").said();
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
         .said();
-    tests::wait_until("the task says why it does not start", || {
+    coffer_tests::wait_until("the task says why it does not start", || {
         let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).said();
         assert!(!said.contains("hunter"), "{said}");
         said.contains("secret lost: line 2 of a template: no secret of the task has this target")

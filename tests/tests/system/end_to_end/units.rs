@@ -1,6 +1,6 @@
 //! Units of a real systemd as holders of secrets, on a host whose port 2377 is taken.
 
-use tests::wait_until;
+use coffer_tests::wait_until;
 
 use super::clean_root::Machine;
 

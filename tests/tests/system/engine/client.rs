@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use tests::engine::{Engine, docker};
-use tests::{Node, Run, packages, skipped, wait_until};
+use coffer_tests::engine::{Engine, docker};
+use coffer_tests::{Node, Run, packages, skipped, wait_until};
 
 /// A compose file of one service that reads two secrets.
 const STACK: &str = "version: '3.7'\nservices:\n  web:\n    image: box:1\n    command: sleep 1000\n    \
@@ -448,7 +448,8 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
 
 /// The first lines for a shell that the documentation has after these words.
 fn lines_of_docs(part: &str) -> String {
-    let text = std::fs::read_to_string(tests::binaries::source_tree().join("docs/docker.md"));
+    let text =
+        std::fs::read_to_string(coffer_tests::binaries::source_tree().join("docs/docker.md"));
     let text = text.expect("it is there");
     let (_, part) = text.split_once(part).expect("it has this part");
     part.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("lines").to_owned()
@@ -507,7 +508,8 @@ fn dockers_client_works_from_another_machine_with_a_certificate() {
         !ask("").contains("200 OK")
             && !ask("-cert other.pem -key other-key.pem").contains("200 OK")
     );
-    let plain = tests::http::exchange(&format!("{own}:2376"), b"GET /_ping HTTP/1.1\r\n\r\n");
+    let plain =
+        coffer_tests::http::exchange(&format!("{own}:2376"), b"GET /_ping HTTP/1.1\r\n\r\n");
     assert!(!plain.unwrap_or_default().contains("200 OK"));
     daemon.end();
 }

@@ -6,11 +6,11 @@ use std::os::fd::AsRawFd as _;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use coffer_tests::engine::Engine;
+use coffer_tests::wait::holds_for;
+use coffer_tests::{Node, Run, cluster, wait_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
-use tests::engine::Engine;
-use tests::wait::holds_for;
-use tests::{Node, Run, cluster, wait_until};
 
 use super::volumes::{link_driver, node_beside};
 
@@ -126,7 +126,7 @@ fn a_hostile_reader_of_a_volume_stalls_nothing_and_leaves_a_gap() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(node) = node_beside(&engine) else { return };
     if Command::new("python3").arg("--version").output().is_err() {
-        return tests::skipped("needs python3");
+        return coffer_tests::skipped("needs python3");
     }
     let daemon = node.start_cluster();
     create_volume(&node);

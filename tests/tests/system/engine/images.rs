@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use coffer_tests::engine::Engine;
+use coffer_tests::registry::Registry;
+use coffer_tests::supervisor::{assert_reads_survived, kill_daemon};
+use coffer_tests::{Daemon, Node, Run, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tests::engine::Engine;
-use tests::registry::Registry;
-use tests::supervisor::{assert_reads_survived, kill_daemon};
-use tests::{Daemon, Node, Run, wait_for, wait_until};
 
 /// Says what it reads whenever that changes.
 const READER: &str = "echo conf $(cat /etc/app/conf) $(cat /plain) $A $(id -u); while :; do \

@@ -1,8 +1,8 @@
 //! `coffer import docker`: what a real swarm has is read out of a service that is gone afterwards.
 
+use coffer_tests::engine::Engine;
+use coffer_tests::{Node, wait_until};
 use serde_json::{Value, json};
-use tests::engine::Engine;
-use tests::{Node, wait_until};
 
 use crate::engine::images::containers;
 

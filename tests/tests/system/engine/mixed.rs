@@ -1,9 +1,9 @@
 //! A cluster of three managers, a worker of ours that runs containers, and a stock Docker Engine: its services go on while
 //! managers are killed.
 
+use coffer_tests::engine::Engine;
+use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 use serde_json::Value;
-use tests::engine::Engine;
-use tests::{Daemon, Node, Run, cluster, wait_until};
 
 use super::PORT;
 use super::images::containers;

@@ -1,16 +1,16 @@
 //! Compose files as people have them (`tests/stacks`), with Debian's WordPress, MariaDB, PostgreSQL, Apache and nginx in
 //! their images.
 //!
-//! `COFFER_STACKS=1 cargo test -p tests --test system three_stacks -- --nocapture`
+//! `COFFER_STACKS=1 cargo test -p coffer-tests --test system three_stacks -- --nocapture`
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use tests::engine::Engine;
-use tests::packages::debian_image;
-use tests::{Node, Run, binaries, http, skipped, wait_until_none};
+use coffer_tests::engine::Engine;
+use coffer_tests::packages::debian_image;
+use coffer_tests::{Node, Run, binaries, http, skipped, wait_until_none};
 
 /// What the entry points need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
@@ -182,7 +182,7 @@ impl Machine<'_> {
         };
         assert_eq!(config("proxy"), "{json-file map[max-file:3 max-size:10m]}\n");
         assert!(config("app").starts_with("{local "), "{}", config("app"));
-        tests::wait_until("nginx's access log is there", || {
+        coffer_tests::wait_until("nginx's access log is there", || {
             self.run(folder, "service logs shop_proxy").contains("\"GET / HTTP/1.0\" 200")
         });
     }

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use tests::engine::Engine;
-use tests::{Node, Run, wait_until};
+use coffer_tests::engine::Engine;
+use coffer_tests::{Node, Run, wait_until};
 
 const STACK: &str = r#"
 version: "3.8"

@@ -1,15 +1,15 @@
 //! docker-py's own integration suites, unmodified, against a Coffer manager and against a Docker Engine.
 //!
-//! `COFFER_SUITES=1 cargo test -p tests --test system engine::suites -- --nocapture`
+//! `COFFER_SUITES=1 cargo test -p coffer-tests --test system engine::suites -- --nocapture`
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use tests::engine::Engine;
-use tests::packages::{python, python_source};
-use tests::{Node, Run, binaries, skipped};
+use coffer_tests::engine::Engine;
+use coffer_tests::packages::{python, python_source};
+use coffer_tests::{Node, Run, binaries, skipped};
 
 /// The last one whose source on PyPI has its tests.
 const VERSION: &str = "7.0.0";

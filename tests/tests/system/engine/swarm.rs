@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::engine::Engine;
-use tests::{Daemon, Node, Run, binaries, wait_until};
+use coffer_tests::engine::Engine;
+use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
 use super::tutorial::{Typed, is_said, read};
 

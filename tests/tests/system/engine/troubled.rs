@@ -1,8 +1,8 @@
 //! Engines that reject containers, and engines that hang.
 
+use coffer_tests::engine::Engine;
+use coffer_tests::{cluster, wait_until};
 use rustix::process::Signal;
-use tests::engine::Engine;
-use tests::{cluster, wait_until};
 
 use super::images::states;
 use super::mixed::running;

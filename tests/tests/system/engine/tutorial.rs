@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use tests::engine::Engine;
-use tests::hosts::Hosts;
-use tests::{Daemon, Node, Run, binaries, wait_until};
-use vault::storage::diskkey::{self, DiskKey, DiskKeyError};
+use coffer_daemon::storage::diskkey::{self, DiskKey, DiskKeyError};
+use coffer_tests::engine::Engine;
+use coffer_tests::hosts::Hosts;
+use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
 /// What Docker has no words for, and what stands behind `coffer` where it has.
 const COFFER_ALONE: &[&str] = &["secret rotate", "secret rollback"];

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use coffer_tests::engine::{Engine, docker};
+use coffer_tests::packages::{conda, debian};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Node, Run, binaries, cluster, skipped, wait_until};
 use rustix::process::Signal;
-use tests::engine::{Engine, docker};
-use tests::packages::{conda, debian};
-use tests::wait::PATIENCE;
-use tests::{Node, Run, binaries, cluster, skipped, wait_until};
 
 /// Compose, and what of Python it needs.
 const PACKAGES: [&str; 20] = [

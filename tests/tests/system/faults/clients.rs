@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use prost::Message;
-use tests::disk::chance::Chance;
-use tests::messages::{
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::messages::{
     CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
     NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
 };
-use tests::wait::Over;
-use tests::{Node, Wire};
+use coffer_tests::wait::Over;
+use coffer_tests::{Node, Wire};
+use prost::Message;
 
 use super::history::{Answer, Call, What};
 
@@ -176,7 +176,7 @@ impl Client {
         let mut calls = Vec::new();
         self.patiently(|| {
             let value = values.fetch_add(1, Ordering::Relaxed);
-            let id = tests::scratch::random_number().to_le_bytes().repeat(2);
+            let id = coffer_tests::scratch::random_number().to_le_bytes().repeat(2);
             let id = id.try_into().expect("twice eight");
             calls.push(self.write(key, manager, value, id, false));
             calls.last().and_then(Call::answer)

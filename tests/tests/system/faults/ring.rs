@@ -3,12 +3,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::node::own_address;
+use coffer_tests::proxy::{Proxies, Rule};
+use coffer_tests::{BadDisk, Daemon, Node, faketime, wait_until};
 use rustix::process::Signal;
-use tests::disk::chance::Chance;
-use tests::faketime;
-use tests::node::own_address;
-use tests::proxy::{Proxies, Rule};
-use tests::{BadDisk, Daemon, Node, wait_until};
 
 /// Managers and what stands between them.
 pub struct Ring<'a> {
@@ -168,7 +167,7 @@ impl<'a> Ring<'a> {
     /// Who leads, as far as one that runs knows.
     pub fn leader(&self) -> Option<usize> {
         let nodes: Vec<&Node> = self.nodes.iter().collect();
-        tests::cluster::leader_of(&nodes)
+        coffer_tests::cluster::leader_of(&nodes)
     }
 
     /// Waits until every manager answers a read that must be new.

@@ -8,13 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::hosts::Hosts;
+use coffer_tests::reader::{self, heard};
+use coffer_tests::wait::Over;
+use coffer_tests::{Daemon, Node, cluster, supervisor, wait_until};
 use rustix::process::Signal;
-use tests::disk::chance::Chance;
-use tests::hosts::Hosts;
-use tests::reader::{self, heard};
-use tests::supervisor;
-use tests::wait::Over;
-use tests::{Daemon, Node, cluster, wait_until};
 
 const SHORT: Duration = Duration::from_secs(20);
 const KINDS: usize = 5;
@@ -97,11 +96,11 @@ impl Drop for Ground<'_> {
 
 /// A folder that every task can write into, and sees.
 fn open_folder() -> PathBuf {
-    let built = tests::binaries::folder();
+    let built = coffer_tests::binaries::folder();
     // A task has scratch folders of its own: what is built in the host's is hidden from it.
     let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
     let parent = if is_hidden { Path::new("/var/cache") } else { built };
-    let folder = parent.join(tests::scratch::random_name());
+    let folder = parent.join(coffer_tests::scratch::random_name());
     fs::create_dir_all(&folder).unwrap();
     fs::set_permissions(&folder, fs::Permissions::from_mode(0o1777)).unwrap();
     folder
@@ -148,7 +147,7 @@ fn tasks_read_nothing_older_torn_or_of_others_whatever_happens() {
     let Some(nodes) = nodes else { return };
     let (length, seed) = (super::length(SHORT), Chance::seed());
     println!(
-        "again with: COFFER_SEED={seed} cargo test -p tests --test system faults::tasks -- --nocapture"
+        "again with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
     );
     let (mut ground, mut chance) = (form(&hosts, &nodes), Chance::new(seed));
     let first = &nodes[0];

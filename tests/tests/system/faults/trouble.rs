@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::{status, text};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::wait::Over;
+use coffer_tests::{faketime, wait_for};
 use rustix::process::Signal;
-use tests::cluster::{status, text};
-use tests::disk::chance::Chance;
-use tests::wait::Over;
-use tests::{faketime, wait_for};
 
 use super::ring::Ring;
 

@@ -4,11 +4,11 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use tests::disk::chance::Chance;
-use tests::http2::{PREFACE, frame, pour};
-use tests::node::is_root;
-use tests::stranger::want_descriptors;
-use tests::{Node, Operator, skipped, wait_for, wait_until};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::http2::{PREFACE, frame, pour};
+use coffer_tests::node::is_root;
+use coffer_tests::stranger::want_descriptors;
+use coffer_tests::{Node, Operator, skipped, wait_for, wait_until};
 
 use super::{goes_on, kib};
 
@@ -22,7 +22,7 @@ type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 
 /// What a connection hears, until the daemon hangs up.
 fn hears(mut connection: UnixStream) -> Vec<u8> {
-    connection.set_read_timeout(Some(tests::wait::PATIENCE)).unwrap();
+    connection.set_read_timeout(Some(coffer_tests::wait::PATIENCE)).unwrap();
     let mut heard = Vec::new();
     let mut part = [0; 4096];
     loop {

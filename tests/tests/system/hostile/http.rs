@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use tests::wait::PATIENCE;
-use tests::{Node, wait_until};
+use coffer_tests::wait::PATIENCE;
+use coffer_tests::{Node, wait_until};
 
 use super::{goes_on, kib};
 

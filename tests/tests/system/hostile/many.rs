@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use tests::wire::{Stream, field};
-use tests::{Node, Wire};
-use vault_core::limits::VERSIONS_KEPT_DEFAULT;
+use coffer_core::limits::VERSIONS_KEPT_DEFAULT;
+use coffer_tests::wire::{Stream, field};
+use coffer_tests::{Node, Wire};
 
 use super::{goes_on, kib};
 

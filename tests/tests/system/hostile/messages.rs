@@ -1,10 +1,10 @@
 //! Messages: nested deeply, of very many fields, with text that is no UTF-8, too long, or not what they say.
 
-use tests::wire::{field, number, varint};
-use tests::{Node, Wire};
+use coffer_core::access::{CALLS, Who};
+use coffer_core::limits::REQUEST_BYTES_MAX;
+use coffer_tests::wire::{field, number, varint};
+use coffer_tests::{Node, Wire};
 use tonic::Code;
-use vault_core::access::{CALLS, Who};
-use vault_core::limits::REQUEST_BYTES_MAX;
 
 use super::{goes_on, kib};
 

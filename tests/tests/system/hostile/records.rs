@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use coffer_tests::wire::{field, varint};
+use coffer_tests::{Node, Wire, wait_until};
 use serde_json::Value;
-use tests::wire::{field, varint};
-use tests::{Node, Wire, wait_until};
 use tonic::Code;
 
 /// Call and outcome of each record, oldest first, of those that are not about the audit itself.
@@ -66,15 +66,15 @@ fn calls_that_are_refused_or_do_not_read_are_recorded() {
 #[test]
 fn whoever_is_not_let_in_by_the_socket_makes_no_call() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, to be another user");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root, to be another user");
     }
     let daemon = node.start_cluster();
     let before = told(&node);
-    let (coffer, _) = tests::binaries::installed(node.scratch());
+    let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
     let mut command: Command = node.coffer_at(&coffer, &["secret", "ls"]);
     std::os::unix::process::CommandExt::uid(&mut command, 61_239);
-    assert_eq!(tests::Run::of(&mut command, b"").code, Some(1));
+    assert_eq!(coffer_tests::Run::of(&mut command, b"").code, Some(1));
     assert_eq!(records(&node), before);
     daemon.end();
 }

@@ -1,16 +1,15 @@
 //! Docker's API over TLS: who is let in, for how long, and by which name the audit has them.
 
-use std::fs;
-use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
+use coffer_tests::{Node, cluster, wait_until};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     SanType, SerialNumber,
 };
-use tests::{Node, cluster, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -37,7 +36,7 @@ struct Ca {
 }
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
-    let now = Duration::from_secs(vault::os::clock::now().secs());
+    let now = Duration::from_secs(coffer_daemon::os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -133,7 +132,8 @@ impl Api<'_> {
     /// Waits until the other side closes.
     fn wait_for_end(&self, mut stream: TlsStream<TcpStream>) {
         let mut said = Vec::new();
-        let ended = async { timeout(tests::wait::PATIENCE, stream.read_to_end(&mut said)).await };
+        let ended =
+            async { timeout(coffer_tests::wait::PATIENCE, stream.read_to_end(&mut said)).await };
         // By an end or by an error: both are one.
         assert!(self.runtime.block_on(ended).is_ok(), "the connection stays open");
     }

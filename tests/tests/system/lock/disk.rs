@@ -1,17 +1,16 @@
 //! A locked manager's disk: no key on it in the clear, and no crash while it is being locked that loses it.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
-use tests::{KeyFiles, Node, wait_until};
-use vault::storage::diskkey::DiskKey;
-use vault::storage::folder::RealFolder;
-use vault::storage::keyring::Keyring;
-use vault::storage::log::{LogKey, verify};
-use vault::storage::node::Membership;
+use coffer_daemon::storage::diskkey::DiskKey;
+use coffer_daemon::storage::folder::RealFolder;
+use coffer_daemon::storage::keyring::Keyring;
+use coffer_daemon::storage::log::{LogKey, verify};
+use coffer_daemon::storage::node::Membership;
+use coffer_tests::{KeyFiles, Node, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
 
@@ -100,7 +99,7 @@ fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
         }
         let mut command = node.coffer_command(&["swarm", "update", "--autolock=true"]);
         let shown = thread::scope(|scope| {
-            let run = scope.spawn(|| tests::Run::of(&mut command, b""));
+            let run = scope.spawn(|| coffer_tests::Run::of(&mut command, b""));
             // Not a wait for something: a point in time, whatever goes on there.
             thread::sleep(Duration::from_millis(delay));
             daemon.kill();

@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use tests::node::is_root;
-use tests::{Node, Operator, skipped, wait_until};
+use coffer_tests::node::is_root;
+use coffer_tests::{Node, Operator, skipped, wait_until};
 
 use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, unlock};
 

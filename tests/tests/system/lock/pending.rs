@@ -4,9 +4,9 @@ use std::io::Write;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
+use coffer_tests::wire::Wire;
+use coffer_tests::{Node, cluster, wait_until};
 use rustix::process::Signal;
-use tests::wire::Wire;
-use tests::{Node, cluster, wait_until};
 
 use super::{
     docker, docker_send, docker_update, is_locked, key_in, lock, lock_version, run_unread, unlock,

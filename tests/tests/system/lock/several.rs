@@ -5,10 +5,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tests::proxy::door;
-use tests::{Daemon, Node, Run, cluster, wait_until};
-use vault::storage::diskkey::DiskKey;
-use vault::storage::rollovers;
+use coffer_daemon::storage::diskkey::DiskKey;
+use coffer_daemon::storage::rollovers;
+use coffer_tests::proxy::door;
+use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use tests::binaries;
+use coffer_tests::binaries;
 
 type Labels = BTreeMap<String, String>;
 

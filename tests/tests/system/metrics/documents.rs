@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use coffer_tests::http::ask;
+use coffer_tests::{Node, binaries};
 use serde_json::Value;
-use tests::http::ask;
-use tests::{Node, binaries};
 
 use crate::metrics::start;
 

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use tests::http::{ask, exchange};
-use tests::{Daemon, Node, Run};
+use coffer_tests::http::{ask, exchange};
+use coffer_tests::{Daemon, Node, Run};
 
 use crate::metrics::start;
 

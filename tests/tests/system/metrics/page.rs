@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tests::cluster::{id, join, nodes, token};
-use tests::http::ask;
-use tests::{Node, wait_until};
+use coffer_tests::cluster::{id, join, nodes, token};
+use coffer_tests::http::ask;
+use coffer_tests::{Node, wait_until};
 
 use crate::metrics::start;
 

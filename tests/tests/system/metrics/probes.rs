@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use coffer_tests::cluster::{join, leader, nodes, status, token, voters};
+use coffer_tests::http::{Answer, ask};
+use coffer_tests::{Node, holds_for, wait_until};
 use rustix::process::Signal;
-use tests::cluster::{join, leader, nodes, status, token, voters};
-use tests::http::{Answer, ask};
-use tests::{Node, holds_for, wait_until};
 
 use crate::metrics::{start, start_at};
 
@@ -115,7 +115,9 @@ fn a_daemon_that_is_asked_while_it_ends_leaves_nothing() {
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).said();
     let asking =
-        std::thread::spawn(move || while tests::http::try_ask(&addr, "/readyz").is_some() {});
+        std::thread::spawn(
+            move || while coffer_tests::http::try_ask(&addr, "/readyz").is_some() {},
+        );
     daemon.end();
     asking.join().unwrap();
 }

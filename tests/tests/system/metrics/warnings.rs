@@ -17,13 +17,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::{join, token};
+use coffer_tests::http::try_ask;
+use coffer_tests::node::own_address;
+use coffer_tests::warnings::{WARNINGS, Warning};
+use coffer_tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::cluster::{join, token};
-use tests::http::try_ask;
-use tests::node::own_address;
-use tests::warnings::{WARNINGS, Warning};
-use tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
 
 use crate::metrics::alerts::Pages;
 
@@ -181,5 +181,5 @@ fn unite(nodes: &[Node]) {
     for node in &nodes[1..] {
         join(node, &nodes[0], &token).said();
     }
-    wait_until("all vote", || tests::cluster::voters(&nodes[0]) == nodes.len());
+    wait_until("all vote", || coffer_tests::cluster::voters(&nodes[0]) == nodes.len());
 }

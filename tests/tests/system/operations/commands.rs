@@ -5,7 +5,7 @@ use std::fs::File;
 use std::process::Stdio;
 use std::time::Duration;
 
-use tests::Run;
+use coffer_tests::Run;
 
 use super::Cluster;
 use super::machine::{Machine, Vote};
@@ -240,7 +240,7 @@ impl Cluster<'_> {
         match plan.operation {
             Operation::JoinManager | Operation::JoinWorker if run.stdout.contains("joined a") => {
                 let status = machine.is_running().then(|| machine.status()).flatten();
-                let id = status.map(|status| tests::cluster::text(&status, "NodeID"));
+                let id = status.map(|status| coffer_tests::cluster::text(&status, "NodeID"));
                 machine.id = id.filter(|id| !id.is_empty());
             }
             Operation::Promote => machine.vote = Vote::Yes,
@@ -258,7 +258,7 @@ impl Cluster<'_> {
     fn move_machine(&mut self, at: usize) {
         self.episode.has_moved = true;
         self.machines[at].terminate();
-        self.machines[at].address = tests::node::own_address();
+        self.machines[at].address = coffer_tests::node::own_address();
         self.journal.count("command", "Move succeeded");
         self.journal.note(&format!("command: move {at} to {}", self.machines[at].address));
         self.start(at);

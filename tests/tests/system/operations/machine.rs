@@ -1,19 +1,18 @@
 //! One machine of a run: its daemon, the commands typed on it, and what its operator knows.
 
-use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
+use coffer_core::unlock::UnlockKey;
+use coffer_daemon::storage::diskkey::{self, DiskKey};
+use coffer_tests::{Daemon, Node, Run};
 use rustix::net::{AddressFamily, Shutdown, getpeername, shutdown};
 use rustix::process::{
     Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, pidfd_getfd, pidfd_open,
 };
 use serde_json::Value;
-use tests::{Daemon, Node, Run};
-use vault::storage::diskkey::{self, DiskKey};
-use vault_core::unlock::UnlockKey;
 
 const WORKER_THREADS: &str = "8";
 
@@ -151,7 +150,7 @@ impl<'a> Machine<'a> {
 
     /// Returns the output of `coffer status`, if the node is in a cluster.
     pub fn status(&self) -> Option<Value> {
-        tests::cluster::status(self.node)
+        coffer_tests::cluster::status(self.node)
     }
 
     pub fn describe(&self) -> String {

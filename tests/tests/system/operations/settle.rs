@@ -6,9 +6,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::text;
+use coffer_tests::wait::PATIENCE;
 use serde_json::Value;
-use tests::cluster::text;
-use tests::wait::PATIENCE;
 
 use super::machine::{Machine, Vote};
 use super::{Cluster, Episode, NODES};

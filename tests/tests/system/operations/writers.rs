@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use prost::Message;
-use tests::messages::{
+use coffer_tests::messages::{
     CreateValuesRequest, InspectValueRequest, InspectValueResponse, NewValue, ValueSpec,
 };
-use tests::scratch::random_name;
-use tests::wire::field;
-use tests::{Node, Wire, wait_for};
+use coffer_tests::scratch::random_name;
+use coffer_tests::wire::field;
+use coffer_tests::{Node, Wire, wait_for};
+use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(400);

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use prost::Message;
-use tests::messages::{
+use coffer_tests::messages::{
     CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
     Value, ValueSpec,
 };
-use tests::{Daemon, Node, Wire};
+use coffer_tests::{Daemon, Node, Wire};
+use prost::Message;
 
 use super::proves;
 
@@ -140,7 +140,7 @@ fn damage_in_the_log_is_refused() {
 fn what_an_older_version_sealed_opens() {
     proves("what_an_older_version_sealed_opens", &["sealed-without-its-place"], |planted| {
         let node = planted.node().with_log_segments_of(64 << 10);
-        tests::golden::copy("format-1", &node.state_dir());
+        coffer_tests::golden::copy("format-1", &node.state_dir());
         let _daemon = restarted(&node)?;
         match inspect(&node, "motd")?.data.as_slice() {
             b"hello" => Ok(()),

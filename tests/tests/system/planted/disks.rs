@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use coffer_tests::cluster::{form, leader, leader_of, voters};
+use coffer_tests::disk::chance::Chance;
+use coffer_tests::{Daemon, Node, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::cluster::{form, leader, leader_of, voters};
-use tests::disk::chance::Chance;
-use tests::{Daemon, Node, wait_until};
 
 use super::{Verdict, proves};
 

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use prost::Message;
-use tests::cluster::{form, id, leader, listed, voters, wait_listed};
-use tests::peers::{
+use coffer_tests::cluster::{form, id, leader, listed, voters, wait_listed};
+use coffer_tests::peers::{
     Actor, LogId, OneValue, ProposeRequest, RemoveCommand, Vote, VoteRequest, VoteResponse,
 };
-use tests::{Daemon, Impostor, Node, wait_until};
+use coffer_tests::{Daemon, Impostor, Node, wait_until};
+use prost::Message;
 use tonic::Status;
 
 use super::{Verdict, proves};

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use coffer_tests::cluster::{form, leader};
+use coffer_tests::messages::{
+    InspectValueRequest, InspectValueResponse, NewVersion, RotateValuesRequest,
+};
+use coffer_tests::proxy::Proxies;
+use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
-use tests::cluster::{form, leader};
-use tests::messages::{InspectValueRequest, InspectValueResponse, NewVersion, RotateValuesRequest};
-use tests::proxy::Proxies;
-use tests::{Daemon, Node, Wire, wait_until};
 
 use super::{Planted, Verdict, proves};
 
@@ -26,7 +28,7 @@ fn version(node: &Node, patience: Duration) -> Option<u32> {
 
 /// Managers behind doors of their own.
 fn behind(planted: &Planted) -> [Node; 3] {
-    planted.nodes::<3>().map(|node| node.behind(&tests::node::own_address()))
+    planted.nodes::<3>().map(|node| node.behind(&coffer_tests::node::own_address()))
 }
 
 fn rotate(node: &Node) {
@@ -73,14 +75,14 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
             node.coffer(&["swarm", "init"]).said();
             continue;
         }
-        let token = tests::cluster::token(&nodes[0], "manager");
+        let token = coffer_tests::cluster::token(&nodes[0], "manager");
         let door = nodes[0].advertised().expect("it has one");
         node.coffer(&["swarm", "join", "--token", &token, door]).said();
     }
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").said();
     for node in &nodes {
         wait_until("everybody has it", || version(node, ANSWER) == Some(1));
-        wait_until("all vote", || tests::cluster::voters(node) == 3);
+        wait_until("all vote", || coffer_tests::cluster::voters(node) == 3);
     }
     let first = leader(&nodes.each_ref());
     let (cut, rest) = if is_leader { (first, (first + 1) % 3) } else { ((first + 1) % 3, first) };

@@ -6,12 +6,12 @@ use std::sync::{Mutex, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_core::feature::Level;
+use coffer_tests::cluster::{form, leader, nodes, status};
+use coffer_tests::messages::{NewVersion, RotateValuesRequest};
+use coffer_tests::wait::Over;
+use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
-use tests::cluster::{form, leader, nodes, status};
-use tests::messages::{NewVersion, RotateValuesRequest};
-use tests::wait::Over;
-use tests::{Daemon, Node, Wire, wait_until};
-use vault_core::feature::Level;
 
 /// No write waits longer, whatever is restarted meanwhile.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -87,7 +87,7 @@ fn level(node: &Node) -> Option<u64> {
 
 /// Changes a label: what the newer program has learned. The older one is never asked to, since its entries say that
 /// everybody knows them.
-fn change_label(node: &Node) -> tests::Run {
+fn change_label(node: &Node) -> coffer_tests::Run {
     node.coffer(&["config", "update", "--label-add", "by=hand", "quiet"])
 }
 

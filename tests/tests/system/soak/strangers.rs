@@ -1,17 +1,16 @@
 //! Managers that rotate secrets and elect leaders, by turns in peace and while strangers do to all of them what they can with
 //! half a core. `COFFER_SOAK_MINUTES` says how long.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
+use coffer_tests::cluster::{form, leader, nodes, status, text};
+use coffer_tests::stranger::{attack, port, want_descriptors};
+use coffer_tests::{Daemon, Node, wait_for};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
-use tests::cluster::{form, leader, nodes, status, text};
-use tests::stranger::{attack, port, want_descriptors};
-use tests::{Daemon, Node, wait_for};
 use tokio::task::{JoinSet, LocalSet};
 
 /// Each turn, in the gate.
@@ -88,7 +87,8 @@ fn memory_kib(daemon: &Daemon) -> u64 {
 /// Freezes the leader, and says after what time another one leads.
 fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     let first = leader(&nodes.each_ref());
-    let (others, own) = ([(first + 1) % 3, (first + 2) % 3], tests::cluster::id(&nodes[first]));
+    let (others, own) =
+        ([(first + 1) % 3, (first + 2) % 3], coffer_tests::cluster::id(&nodes[first]));
     let start = Instant::now();
     daemons[first].signal(Signal::STOP);
     let took = wait_for("another leader", || {

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Instant;
 
-use tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, wait_until};
 
 /// In the gate.
 const SHORT_COUNT: usize = 20;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use prost::Message;
-use tests::messages::{
+use coffer_tests::messages::{
     CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
 };
-use tests::{Node, Wire};
+use coffer_tests::{Node, Wire};
+use prost::Message;
 
 use super::{pair, versions_of};
 

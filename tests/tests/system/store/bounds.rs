@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use super::lines;
+use coffer_tests::{Daemon, Node, wait_until};
 use rustix::process::Signal;
-use tests::{Daemon, Node, wait_until};
+
+use super::lines;
 
 // Case 54.
 #[test]
@@ -43,8 +44,8 @@ fn past_the_memory_budget_writes_are_refused_and_reads_go_on() {
 #[test]
 fn near_a_full_disk_writes_are_refused_and_go_on_by_themselves() {
     let Some(node) = Node::for_test() else { return };
-    if !tests::node::is_root() {
-        return tests::skipped("needs root, to mount a small disk");
+    if !coffer_tests::node::is_root() {
+        return coffer_tests::skipped("needs root, to mount a small disk");
     }
     let state = node.state_dir();
     fs::create_dir_all(&state).unwrap();

@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use super::{audit, versions_of};
+use coffer_tests::{Node, wait_until};
 use rustix::process::Signal;
-use tests::{Node, wait_until};
+
+use super::{audit, versions_of};
 
 // Case 33.
 #[test]

@@ -1,7 +1,8 @@
 //! Versions of a secret, also through a `kill -9`, and what running tasks see of them.
 
+use coffer_tests::{Node, wait_until};
+
 use super::{holders_of, lines, pair, versions_of};
-use tests::{Node, wait_until};
 
 #[test]
 fn versions_come_and_go_and_outlive_a_kill() {
@@ -59,7 +60,7 @@ fn a_value_that_is_current_already_makes_no_version_unless_it_is_forced() {
 fn a_rotation_reaches_a_running_task_and_several_change_as_one() {
     let Some(node) = Node::for_test() else { return };
     if !fusefs_works() {
-        return tests::skipped("needs /dev/fuse");
+        return coffer_tests::skipped("needs /dev/fuse");
     }
     let daemon = node.start_cluster();
     node.secret("user", b"u1");

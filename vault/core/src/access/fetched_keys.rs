@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use pki::jwt::KeySet;
+use coffer_pki::jwt::KeySet;
 
 use super::token::Network;
 

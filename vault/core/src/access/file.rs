@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt::Display;
 
-use pki::ssh::Fingerprint;
+use coffer_pki::ssh::Fingerprint;
 
 use super::identity::{Binding, FOREVER, Identity, Login};
 use super::jwt_login::JwtLogin;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use pki::public::KeyDigest;
-use pki::ssh::Fingerprint;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
 
 use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, Names, SubjectName};

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use pki::jwt::KeySet;
-use pki::url::HttpsUrl;
+use coffer_pki::jwt::KeySet;
+use coffer_pki::url::HttpsUrl;
 
 use super::names::IssuerName;
 use super::refusal::{AccessRefusal, RefusalKind};

@@ -5,8 +5,8 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use pki::jwt::Claims;
-use pki::url::percent_decoded;
+use coffer_pki::jwt::Claims;
+use coffer_pki::url::percent_decoded;
 
 use super::issuer::IssuerKind;
 use super::names::{IssuerName, IssuerNameError};

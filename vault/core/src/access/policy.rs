@@ -3,8 +3,8 @@
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
-use pki::public::KeyDigest;
 
 use super::identity::{Binding, CodeDigest, FOREVER, Identity, Login, Session};
 use super::issuer::Issuer;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
-use pki::public::KeyDigest;
 
 use super::identity::Session;
 use super::names::SubjectName;

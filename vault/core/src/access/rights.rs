@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pki::public::KeyDigest;
+use coffer_pki::public::KeyDigest;
 
 use super::identity::{Binding, FOREVER, Identity, Login, Session, Voucher};
 use super::names::{Names, SOCKET_GROUP, SubjectName, TLS_CA_GROUP};

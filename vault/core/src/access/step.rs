@@ -4,8 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pki::public::KeyDigest;
-use pki::ssh::Fingerprint;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
 
 use super::identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher,

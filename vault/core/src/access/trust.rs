@@ -6,8 +6,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pki::jwt::{Claims, quoted};
-use pki::public::KeyDigest;
+use coffer_pki::jwt::{Claims, quoted};
+use coffer_pki::public::KeyDigest;
 
 use super::identity::{CodeDigest, Identity, Login, Session, Voucher};
 use super::issuer::{Issuer, OidcClient};

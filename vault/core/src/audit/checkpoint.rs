@@ -1,6 +1,6 @@
 //! A manager's heads as one signed line, to be kept elsewhere (`docs/formats.md`, "Checkpoints").
 
-use pki::ed25519;
+use coffer_pki::ed25519;
 
 use super::{Head, Log};
 use crate::id::{ClusterId, NodeId};

@@ -169,8 +169,8 @@ pub fn needed_to_apply(action: &Action) -> Level {
 
 #[cfg(test)]
 mod tests {
-    use pki::rotation::{Generation, Manner, Options};
-    use pki::url::HttpsUrl;
+    use coffer_pki::rotation::{Generation, Manner, Options};
+    use coffer_pki::url::HttpsUrl;
 
     use super::*;
     use crate::command::NewTask;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use coffer_pki::issued::{CHAIN_START, Digest, Facts, Record, Subject};
+use coffer_pki::leaf;
 use imbl::OrdMap;
-use pki::issued::{CHAIN_START, Digest, Facts, Record, Subject};
-use pki::leaf;
 
 use super::State;
 use crate::id::NodeId;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pki::issued::Record;
+use coffer_pki::issued::Record;
 
 use super::{Revoked, State};
 use crate::access::{Policy, SubjectName};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use pki::root::key_digest;
-use pki::rotation::{
+use coffer_pki::root::key_digest;
+use coffer_pki::rotation::{
     self, AbortError, Ack, BeginError, Finish, Generation, Outlook, Phase, Rank, Rotation, Standing,
 };
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use pki::rotation::Generation;
+use coffer_pki::rotation::Generation;
 
 use super::{Stamp, State, no_version, not_found};
 use crate::canary::CanaryResult;

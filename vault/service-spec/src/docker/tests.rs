@@ -1,7 +1,7 @@
 //! What is shown reads as the same again, and what is not done is refused.
 
-use vault_core::id::ObjectId;
-use vault_core::service::{
+use coffer_core::id::ObjectId;
+use coffer_core::service::{
     Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
     Protocol, Reserved, Source, Ulimit, Volume,
 };

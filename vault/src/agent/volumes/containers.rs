@@ -3,13 +3,13 @@
 use std::fs;
 use std::os::fd::{AsFd as _, OwnedFd};
 
+use coffer_core::service::Signal;
+use coffer_core::time::Timestamp;
+use coffer_core::volume::OnRotation;
+use coffer_memory::sys;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
-use vault_core::service::Signal;
-use vault_core::time::Timestamp;
-use vault_core::volume::OnRotation;
-use vault_memory::sys;
 
 use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 use crate::os::error_chain::chain;

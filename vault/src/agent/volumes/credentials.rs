@@ -10,10 +10,10 @@ use std::os::unix::net;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fusefs::File;
+use coffer_core::name::{NameError, ServiceName};
+use coffer_fusefs::File;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use tokio::net::UnixStream;
-use vault_core::name::{NameError, ServiceName};
 
 use super::ledger::Record;
 use super::plugin::{Serving, accept, listen};
@@ -234,9 +234,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::io::Read as _;
 
-    use fusefs::FileName;
+    use coffer_fusefs::FileName;
+    use coffer_memory::Guarded;
     use tokio::time::Instant;
-    use vault_memory::Guarded;
 
     use super::*;
     use crate::agent::volumes::tests::{source, volumes_in};
@@ -284,7 +284,7 @@ mod tests {
             uid: 0,
             gid: 0,
             mode: 0o400,
-            object: vault_core::id::ObjectId::from_entropy([1; 17]).to_string(),
+            object: coffer_core::id::ObjectId::from_entropy([1; 17]).to_string(),
             version: 1,
             blend: 0,
             modified_ns: 0,

@@ -4,13 +4,12 @@
 //! reboot. It holds IDs and version numbers, and no values.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
+use coffer_core::id::ObjectId;
+use coffer_core::task::Held;
 use serde_json::{Value, json};
-use vault_core::id::ObjectId;
-use vault_core::task::Held;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ledger {

@@ -4,18 +4,16 @@
 //! process may be gone before it is looked at. Its container is then found by the mount that it used.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{fs, io, thread};
 
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::time::Timestamp;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use tokio::time::{sleep, timeout};
-use vault_core::limits::ENGINE_ANSWER_MAX;
-use vault_core::time::Timestamp;
 
 use super::Volumes;
 use super::containers::{Inspected, container_in};

@@ -1,16 +1,15 @@
 //! Where volumes are mounted: once for this daemon and the next one, which write there, and once for the engine, whose
 //! containers read. Both below a directory that only root can enter, on a mount of its own that goes nowhere else.
 
-use std::fs;
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use coffer_memory::sys::unshare_mounts;
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, MountPropagationFlags, MoveMountFlags, UnmountFlags};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use vault_memory::sys::unshare_mounts;
 
 const OWN: &str = "own";
 const SHOWN: &str = "shown";

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
-use fusefs::File;
-use fusefs::ram::RamFiles;
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::task::Held;
+use coffer_fusefs::File;
+use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
-use vault_core::id::{ObjectId, ServiceId, TaskId};
-use vault_core::task::Held;
 
 use super::observer::Observer;
 use crate::audit::secret_access::{OpenLog, What};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::volume::{Consumer, HolderKind, OnRotation};
 use tokio::time::timeout;
-use vault_core::limits::ENGINE_ANSWER_MAX;
-use vault_core::volume::{Consumer, HolderKind, OnRotation};
 
 use super::containers::Inspected;
 use super::ledger::{Ledger, Record};

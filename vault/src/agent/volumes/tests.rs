@@ -10,8 +10,8 @@ pub(super) fn volumes_in(folder: &Path) -> Volumes {
     Volumes::open(&directories, Engine::at(folder.join("docker.sock")), OpenLog::default()).unwrap()
 }
 
-pub(super) fn source(task: u8, files: Vec<fusefs::File>) -> Source {
-    let service = vault_core::id::ServiceId::from_entropy([9; 17]);
+pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
+    let service = coffer_core::id::ServiceId::from_entropy([9; 17]);
     Source { task: TaskId::from_entropy([task; 17]), service, files }
 }
 

@@ -6,12 +6,12 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::id::TaskId;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::task::Held;
+use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use vault_core::id::TaskId;
-use vault_core::limits::WORKER_CALL_MAX;
-use vault_core::task::Held;
-use vault_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 
 use super::containers::{self, Inspected};
 use super::ledger::Record;

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use coffer_core::assignment::{Assignment, Assignments};
+use coffer_core::command::TaskReport;
+use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::service::TaskSpec;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use vault_core::assignment::{Assignment, Assignments};
-use vault_core::command::TaskReport;
-use vault_core::id::{ServiceId, TaskId};
-use vault_core::labels::Labels;
-use vault_core::limits::WORKER_CALL_MAX;
-use vault_core::service::TaskSpec;
 
 use crate::agent::assignments::{AssignmentUpdate, Reporter};
 use crate::agent::{Values, Work};
@@ -93,7 +93,7 @@ impl Assigned {
 #[derive(Default)]
 pub(super) struct Sheet {
     assignments: Assignments,
-    values: BTreeMap<vault_core::assignment::ValueKey, crate::agent::Value>,
+    values: BTreeMap<coffer_core::assignment::ValueKey, crate::agent::Value>,
     /// The labels and specifications of each service, so that its tasks share one copy.
     shared: BTreeMap<ServiceId, (Labels, Vec<Weak<TaskSpec>>)>,
 }
@@ -126,8 +126,8 @@ impl Sheet {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::assignment::Facts;
-    use vault_core::task::TaskState;
+    use coffer_core::assignment::Facts;
+    use coffer_core::task::TaskState;
 
     use super::*;
 

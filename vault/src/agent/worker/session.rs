@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::limits::{SESSION_RETRY_FIRST, SESSION_RETRY_MOST, WORKER_CALL_MAX};
+use coffer_core::node::{Described, Role};
+use coffer_core::time::Timestamp;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
-use vault_core::limits::{SESSION_RETRY_FIRST, SESSION_RETRY_MOST, WORKER_CALL_MAX};
-use vault_core::node::{Described, Role};
-use vault_core::time::Timestamp;
 
 use super::assigned::Sheet;
 use super::{Seen, Worker, WorkerError};

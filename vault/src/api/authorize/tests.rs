@@ -53,7 +53,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         serve_nodes: crate::api::serve_nodes,
     };
     let daemon = Daemon::start(config, Delivery::in_memory()).await.unwrap();
-    let settings = vault_core::settings::SettingsChange::default();
+    let settings = coffer_core::settings::SettingsChange::default();
     daemon.init(crate::node::port::Addresses::default(), false, settings).await.map(drop).unwrap();
     (folder, daemon)
 }
@@ -108,7 +108,7 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
         records_wanted.push((1000, 77, 0, 12));
     }
     // Without the kernel's word nobody knows who calls.
-    for (call_of, _, path, _) in vault_core::access::CALLS {
+    for (call_of, _, path, _) in coffer_core::access::CALLS {
         assert_eq!(call(&daemon, path, None).await, (Code::PermissionDenied, false), "{path}");
         records_wanted.push((u32::MAX, 0, call_of.number(), 7));
     }

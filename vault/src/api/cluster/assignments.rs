@@ -4,29 +4,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use prost::Message as _;
-use proto::swarmkit::assignment::Item;
-use proto::swarmkit::assignment_change::AssignmentAction;
-use proto::swarmkit::assignments_message::Type;
-use proto::swarmkit::{self, AssignedValue, AssignmentChange, AssignmentsMessage};
-use tokio::sync::{mpsc, watch};
-use tonic::Status;
-use vault_core::assignment::{Assignment, Assignments, ValueKey, values};
-use vault_core::command::{Action, TaskReport};
-use vault_core::id::{NodeId, ObjectId, TaskId};
-use vault_core::limits::{
+use coffer_core::assignment::{Assignment, Assignments, ValueKey, values};
+use coffer_core::command::{Action, TaskReport};
+use coffer_core::id::{NodeId, ObjectId, TaskId};
+use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
 };
-use vault_core::state::State;
-use vault_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
-use vault_core::template;
-use vault_core::versioned::Class;
+use coffer_core::state::State;
+use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::template;
+use coffer_core::versioned::Class;
+use coffer_proto::swarmkit::assignment::Item;
+use coffer_proto::swarmkit::assignment_change::AssignmentAction;
+use coffer_proto::swarmkit::assignments_message::Type;
+use coffer_proto::swarmkit::{self, AssignedValue, AssignmentChange, AssignmentsMessage};
+use prost::Message as _;
+use tokio::sync::{mpsc, watch};
+use tonic::Status;
 
 use super::engines::{self, templates};
 use super::task_message::{task_to, wire_id};
 use crate::agent::image_credentials;
-use crate::client::wire::port_from;
-use crate::client::wire::time_of;
+use crate::client::wire::{port_from, time_of};
 use crate::manager::Manager;
 use crate::manager::node_sessions::Assigned;
 use crate::os::clock;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::v1;
-use proto::v1::audit_relay_server::AuditRelay;
+use coffer_core::id::NodeId;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_relay_server::AuditRelay;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use vault_core::id::NodeId;
 
 use super::callers::caller;
 use crate::api::operator::audit_scan::scan;

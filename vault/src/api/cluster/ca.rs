@@ -1,15 +1,14 @@
 //! `CA` and `NodeCA`, as every Docker Engine speaks them: the root, and a node's certificate.
 
-use pki::identity::Claim;
-use proto::swarmkit;
-use proto::swarmkit::ca_server::Ca;
-use proto::swarmkit::issuance_status::State;
-use proto::swarmkit::node_ca_server::NodeCa;
-use proto::swarmkit::node_spec;
+use coffer_core::feature::Level;
+use coffer_core::id::NodeId;
+use coffer_core::node::{Availability, KeyPin, Role};
+use coffer_pki::identity::Claim;
+use coffer_proto::swarmkit::ca_server::Ca;
+use coffer_proto::swarmkit::issuance_status::State;
+use coffer_proto::swarmkit::node_ca_server::NodeCa;
+use coffer_proto::swarmkit::{self, node_spec};
 use tonic::{Request, Response, Status};
-use vault_core::feature::Level;
-use vault_core::id::NodeId;
-use vault_core::node::{Availability, KeyPin, Role};
 
 use crate::api::errors;
 use crate::manager::{AdmitError, Applicant, Manager};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use pki::identity::Claim;
+use coffer_core::id::NodeId;
+use coffer_core::node::{KeyPin, Node, Role};
+use coffer_core::state::State;
+use coffer_pki::identity::Claim;
 use tonic::{Request, Status};
-use vault_core::id::NodeId;
-use vault_core::node::{KeyPin, Node, Role};
-use vault_core::state::State;
 
 use crate::manager::Manager;
 use crate::tls::peer::Proven;

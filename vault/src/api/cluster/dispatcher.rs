@@ -4,19 +4,19 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use coffer_core::command::Action;
+use coffer_core::feature::Level;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::labels::Labels;
+use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
+use coffer_core::node::{Availability, Described, Machine, Role};
+use coffer_core::time::Timestamp;
+use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
+use coffer_proto::swarmkit::{self, node_spec};
 use futures_util::{Stream, StreamExt};
-use proto::swarmkit::dispatcher_server::Dispatcher;
-use proto::swarmkit::{self, node_spec};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tonic::{Request, Response, Status};
-use vault_core::command::Action;
-use vault_core::feature::Level;
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::labels::Labels;
-use vault_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
-use vault_core::node::{Availability, Described, Machine, Role};
-use vault_core::time::Timestamp;
 
 use super::assignments;
 use super::callers::caller;

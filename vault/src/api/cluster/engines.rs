@@ -3,11 +3,11 @@
 mod container;
 pub(super) mod templates;
 
-use proto::swarmkit;
-use vault_core::assignment::Assignment;
-use vault_core::id::{NodeId, TaskId};
-use vault_core::service::{Grant, Health, TaskSpec};
-use vault_core::versioned::Class;
+use coffer_core::assignment::Assignment;
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::service::{Grant, Health, TaskSpec};
+use coffer_core::versioned::Class;
+use coffer_proto::swarmkit;
 
 use super::task_message::{task_to, wire_id};
 use crate::client::wire::time_of;
@@ -79,7 +79,7 @@ fn describe(
 
 fn reference(grant: &Grant, version: u32) -> swarmkit::ValueReference {
     let key =
-        vault_core::assignment::ValueKey { class: grant.class, object: grant.object, version };
+        coffer_core::assignment::ValueKey { class: grant.class, object: grant.object, version };
     let owner = |id: Option<u32>| id.unwrap_or(0).to_string();
     let file = swarmkit::FileTarget {
         name: grant.target.as_str().to_owned(),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use coffer_core::state::State;
+use coffer_pki::identity::Claim;
+use coffer_pki::issued::Digest;
 use parking_lot::Mutex;
-use pki::identity::Claim;
-use pki::issued::Digest;
 use tokio::time::Instant;
-use vault_core::state::State;
 
 /// What another manager issued is mostly known here within this time.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);

@@ -8,17 +8,17 @@ use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use coffer_core::addresses::Route;
+use coffer_core::feature::TELLS_ORIGIN;
+use coffer_core::limits::{
+    DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
+};
 use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf, split,
 };
 use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
-use vault_core::addresses::Route;
-use vault_core::feature::TELLS_ORIGIN;
-use vault_core::limits::{
-    DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
-};
 
 use crate::node::Daemon;
 use crate::os::simulation::Wire;

@@ -2,11 +2,11 @@
 
 use std::pin::Pin;
 
+use coffer_core::id::TaskId;
+use coffer_proto::swarmkit::log_broker_server::LogBroker;
+use coffer_proto::swarmkit::{self, LogStream};
 use futures_util::{Stream, stream};
-use proto::swarmkit::log_broker_server::LogBroker;
-use proto::swarmkit::{self, LogStream};
 use tonic::{Request, Response, Status, Streaming};
-use vault_core::id::TaskId;
 
 use super::callers::caller;
 use crate::agent::log_broker::{Listening, Wish, Word};

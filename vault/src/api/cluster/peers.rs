@@ -1,17 +1,17 @@
 //! `Managers`: what a manager gives to another manager besides Raft, and asking for it.
 
-use pki::rollover::Rollover;
-use proto::v1;
-use proto::v1::managers_server::Managers;
+use coffer_core::command::{Action, ManagerPlace};
+use coffer_core::feature::Level;
+use coffer_core::id::ServiceId;
+use coffer_core::limits::HOST_BYTES_MAX;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{KeyPin, Node, is_one_word};
+use coffer_core::places::LimitKey;
+use coffer_core::seat::SeatChange;
+use coffer_pki::rollover::Rollover;
+use coffer_proto::v1;
+use coffer_proto::v1::managers_server::Managers;
 use tonic::{Request, Response, Status};
-use vault_core::command::{Action, ManagerPlace};
-use vault_core::feature::Level;
-use vault_core::id::ServiceId;
-use vault_core::limits::HOST_BYTES_MAX;
-use vault_core::manager_list::ListedManager;
-use vault_core::node::{KeyPin, Node, is_one_word};
-use vault_core::places::LimitKey;
-use vault_core::seat::SeatChange;
 
 use super::callers::{claim_of, member, recorded};
 use super::{audit, ca, reports};

@@ -4,12 +4,12 @@
 //! epoch, whether it has a leader, and which Raft IDs were removed. Only members and admitted nodes
 //! learn more.
 
-use pki::rollover::Rollover;
-use proto::v1;
-use proto::v1::peers_server::Peers;
+use coffer_core::id::NodeId;
+use coffer_core::limits::MANAGERS_TOLD_MAX;
+use coffer_pki::rollover::Rollover;
+use coffer_proto::v1;
+use coffer_proto::v1::peers_server::Peers;
 use tonic::{Request, Response, Status};
-use vault_core::id::NodeId;
-use vault_core::limits::MANAGERS_TOLD_MAX;
 
 use crate::client::peers::{members_to, rollovers_from};
 use crate::node::Daemon;

@@ -1,7 +1,7 @@
 //! `Managers.Report`: what one manager alone knows, for all the others.
 
-use proto::v1;
-use vault_core::health::own_warnings;
+use coffer_core::health::own_warnings;
+use coffer_proto::v1;
 
 use crate::manager::Manager;
 use crate::metrics::cluster_health::ClusterHealth;

@@ -1,9 +1,9 @@
 //! A task on its way to its node, in the words that Coffer's own nodes and Docker Engines share.
 
-use proto::swarmkit;
-use service_spec::message::task_bytes;
-use vault_core::assignment::{Assignment, Facts, ValueKey};
-use vault_core::id::TaskId;
+use coffer_core::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::id::TaskId;
+use coffer_proto::swarmkit;
+use coffer_service_spec::message::task_bytes;
 
 pub(in crate::api) fn wire_id(key: ValueKey) -> String {
     format!("{}.v{}", key.object, key.version)

@@ -1,16 +1,16 @@
 //! `Access`: who there is, what they may do, and their logins.
 
-use pki::token::TokenSecret;
-use proto::v1;
-use proto::v1::access_server::Access;
+use coffer_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
+use coffer_core::command::{Action, Actor};
+use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
+use coffer_core::name::{Folded, Named};
+use coffer_core::state::State;
+use coffer_core::table::Table;
+use coffer_core::token_bucket::Rate;
+use coffer_pki::token::TokenSecret;
+use coffer_proto::v1;
+use coffer_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
-use vault_core::command::{Action, Actor};
-use vault_core::limits::{IDENTITIES_MAX, INVITATION_NS};
-use vault_core::name::{Folded, Named};
-use vault_core::state::State;
-use vault_core::table::Table;
-use vault_core::token_bucket::Rate;
 
 use super::subjects::{
     self, binding_from, binding_to, change_of, end_from, end_to, name_from, need_from,

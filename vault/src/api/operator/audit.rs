@@ -9,13 +9,13 @@ mod verify;
 
 use std::sync::Arc;
 
-use proto::v1;
-use proto::v1::audit_server::Audit as AuditService;
+use coffer_core::access::{Kind, Verb};
+use coffer_proto::v1;
+use coffer_proto::v1::audit_server::Audit as AuditService;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Kind, Verb};
 
 use super::audit_scan::scan;
 use crate::api::admission::{Answers, Reader};

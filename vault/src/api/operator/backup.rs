@@ -5,24 +5,23 @@ use std::io::{self, BufWriter, Read, Write};
 use std::pin::Pin;
 use std::time::Duration;
 
+use coffer_core::backups::{ScheduleChange, Step};
+use coffer_core::command::Action;
+use coffer_core::limits::{
+    BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
+};
+use coffer_proto::v1;
+use coffer_proto::v1::backup_server::Backup;
 use futures_util::Stream;
-use proto::v1;
-use proto::v1::backup_server::Backup;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use vault_core::backups::{ScheduleChange, Step};
-use vault_core::command::Action;
-use vault_core::limits::{
-    BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
-};
 use zeroize::Zeroizing;
 
 use super::swarm::{pending_key, would_change};
-use crate::api::convert;
-use crate::api::convert::request_context;
+use crate::api::convert::{self, request_context};
 use crate::api::errors;
 use crate::node::{Daemon, InitError};
 use crate::recovery::backup::{self, Header, Key, Lock};

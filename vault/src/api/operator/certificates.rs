@@ -1,14 +1,14 @@
 //! `Certificates`: what the root signed, and what of it was taken back.
 
-use pki::crl::CrlError;
-use pki::issued::{Facts, Record, Subject};
-use pki::leaf::Role;
-use proto::v1;
-use proto::v1::certificates_server::Certificates;
+use coffer_core::certificate_log::CertificateLog;
+use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
+use coffer_core::state::Issued;
+use coffer_pki::crl::CrlError;
+use coffer_pki::issued::{Facts, Record, Subject};
+use coffer_pki::leaf::Role;
+use coffer_proto::v1;
+use coffer_proto::v1::certificates_server::Certificates;
 use tonic::{Request, Response, Status};
-use vault_core::certificate_log::CertificateLog;
-use vault_core::limits::{PAGE_DEFAULT, PAGE_MAX};
-use vault_core::state::Issued;
 
 use super::audit_scan::scan;
 use crate::api::convert;

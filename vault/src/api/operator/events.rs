@@ -1,14 +1,14 @@
 //! `Events`: what happens to objects, as it happens.
 
-use proto::v1;
-use proto::v1::events_server::Events as EventsService;
+use coffer_core::access::{Kind, Verb};
+use coffer_core::event::{Change, Event, EventAction};
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
+use coffer_proto::v1::events_server::Events as EventsService;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Kind, Verb};
-use vault_core::event::{Change, Event, EventAction};
-use vault_core::time::Timestamp;
 
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert::payer;

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1;
-use vault_core::access::{Kind, Rights, Verb};
-use vault_core::canary::CanaryResult;
-use vault_core::limits::HOLDERS_SHOWN_MAX;
-use vault_core::service::Service;
-use vault_core::state::{Holding, Lag, State};
-use vault_core::task::Held;
-use vault_core::versioned::{Class, Versioned};
-use vault_core::volume::HolderKind;
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::canary::CanaryResult;
+use coffer_core::limits::HOLDERS_SHOWN_MAX;
+use coffer_core::service::Service;
+use coffer_core::state::{Holding, Lag, State};
+use coffer_core::task::Held;
+use coffer_core::versioned::{Class, Versioned};
+use coffer_core::volume::HolderKind;
+use coffer_proto::v1;
 
 use crate::api::convert::{HIDDEN, nanos};
 

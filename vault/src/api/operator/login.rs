@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 
-use pki::access_token::AccessToken;
-use pki::login::{self, LoginLine, SSH_NAMESPACE};
-use pki::public::KeyDigest;
-use pki::ssh;
-use pki::token::{RootDigest, TokenSecret};
-use proto::v1;
+use coffer_core::access::JwtRequest;
+use coffer_core::id::ObjectId;
+use coffer_core::limits::CHALLENGE_SECS;
+use coffer_core::state::State;
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh;
+use coffer_pki::token::{RootDigest, TokenSecret};
+use coffer_proto::v1;
 use ring::hmac;
 use tonic::Status;
-use vault_core::access::JwtRequest;
-use vault_core::id::ObjectId;
-use vault_core::limits::CHALLENGE_SECS;
-use vault_core::state::State;
 use zeroize::Zeroizing;
 
 use super::subjects::{invalid, issuer_name_from, name_from};

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::v1::{LogStream, LogsChunk, LogsRequest};
+use coffer_core::id::{NodeId, ServiceId, TaskId};
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::node::{Node, Role};
+use coffer_core::state::State;
+use coffer_proto::v1::{LogStream, LogsChunk, LogsRequest};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
-use vault_core::id::{NodeId, ServiceId, TaskId};
-use vault_core::limits::WORKER_CALL_MAX;
-use vault_core::node::{Node, Role};
-use vault_core::state::State;
 
 use crate::agent::log_broker::{Answer, Broker, Wish};
 use crate::agent::{LINE_KIB_MAX, LogLine, Range, Wanted};

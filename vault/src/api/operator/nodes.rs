@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use proto::v1;
-use proto::v1::nodes_server::Nodes;
+use coffer_core::command::Action;
+use coffer_core::labels::Labels;
+use coffer_core::node::{Availability, Confirmed, Node, Role, is_one_word};
+use coffer_proto::v1;
+use coffer_proto::v1::nodes_server::Nodes;
 use tonic::{Request, Response, Status};
-use vault_core::command::Action;
-use vault_core::labels::Labels;
-use vault_core::node::{Availability, Confirmed, Node, Role, is_one_word};
 
 use super::tokens;
 use crate::api::{convert, errors};

@@ -1,13 +1,13 @@
 //! `Policy`: access as a file. The core reads the file and makes the plan.
 
-use proto::v1;
-use proto::v1::policy_server::Policy;
+use coffer_core::access::{Names, PolicyFile, Step};
+use coffer_core::command::Action;
+use coffer_core::id::ObjectId;
+use coffer_core::limits::SUBJECT_BINDINGS_MAX;
+use coffer_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
+use coffer_proto::v1;
+use coffer_proto::v1::policy_server::Policy;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Names, PolicyFile, Step};
-use vault_core::command::Action;
-use vault_core::id::ObjectId;
-use vault_core::limits::SUBJECT_BINDINGS_MAX;
-use vault_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
 
 use super::subjects::{end_to, invalid, name_from};
 use crate::api::convert::{self, request_context};

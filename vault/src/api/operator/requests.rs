@@ -1,17 +1,17 @@
 //! `Requests`: asking for a role, and deciding about it.
 
-use proto::v1;
-use proto::v1::requests_server::Requests;
-use tonic::{Request, Response, Status};
-use vault_core::access::{
+use coffer_core::access::{
     AccessRequest, Decision, Names, RequestStep, Rights, Role, Step, Verdict, Wanted,
 };
-use vault_core::attribution::Note;
-use vault_core::command::Action;
-use vault_core::feature::{self, PIPELINES};
-use vault_core::id::ObjectId;
-use vault_core::state::State;
-use vault_core::time::Timestamp;
+use coffer_core::attribution::Note;
+use coffer_core::command::Action;
+use coffer_core::feature::{self, PIPELINES};
+use coffer_core::id::ObjectId;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
+use coffer_proto::v1::requests_server::Requests;
+use tonic::{Request, Response, Status};
 
 use super::policy::effect_to;
 use super::subjects::{binding_to, invalid};

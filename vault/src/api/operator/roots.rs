@@ -1,17 +1,17 @@
 //! `Roots`: the cluster's root, and its rotation.
 
-use pki::rotation::{Manner, Outlook, Phase};
-use pki::token::RootDigest;
-use pki::url::HttpsUrl;
-use proto::v1;
-use proto::v1::roots_server::Roots;
+use coffer_core::access::Kind;
+use coffer_core::cluster::Cluster;
+use coffer_core::id::NodeId;
+use coffer_core::node::{Node, NodeStatus};
+use coffer_core::root::Change;
+use coffer_core::state::State;
+use coffer_pki::rotation::{Manner, Outlook, Phase};
+use coffer_pki::token::RootDigest;
+use coffer_pki::url::HttpsUrl;
+use coffer_proto::v1;
+use coffer_proto::v1::roots_server::Roots;
 use tonic::{Request, Response, Status};
-use vault_core::access::Kind;
-use vault_core::cluster::Cluster;
-use vault_core::id::NodeId;
-use vault_core::node::{Node, NodeStatus};
-use vault_core::root::Change;
-use vault_core::state::State;
 use zeroize::Zeroizing;
 
 use crate::api::admission::{Answers, Reader};

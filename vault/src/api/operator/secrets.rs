@@ -1,20 +1,20 @@
 //! Secrets and configs: `Secrets` and `Configs` are the same calls on two classes.
 //! Functions named after secrets work on configs, too: `class` says which.
 
-use proto::v1;
+use coffer_core::access::{Need, Rights, Verb};
+use coffer_core::command::{RolledBack, UpdateObject};
+use coffer_core::driver::{Driver, DriverName};
+use coffer_core::filter::Filters;
+use coffer_core::labels::Labels;
+use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
+use coffer_core::name::{Named, SecretName};
+use coffer_core::seal::Plaintext;
+use coffer_core::state::State;
+use coffer_core::template;
+use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
+use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
-use vault_core::access::{Need, Rights, Verb};
-use vault_core::command::{RolledBack, UpdateObject};
-use vault_core::driver::{Driver, DriverName};
-use vault_core::filter::Filters;
-use vault_core::labels::Labels;
-use vault_core::limits::{BATCH_MAX, READ_VALUES_MAX};
-use vault_core::name::{Named, SecretName};
-use vault_core::seal::Plaintext;
-use vault_core::state::State;
-use vault_core::template;
-use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 
 use super::holders;
 use crate::api::convert::{self, Denied, needed, request_context};

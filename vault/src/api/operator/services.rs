@@ -3,8 +3,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use proto::v1::services_server::Services;
-use proto::v1::{
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::state::State;
+use coffer_core::task::Task;
+use coffer_proto::v1::services_server::Services;
+use coffer_proto::v1::{
     ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
     InspectServiceResponse, KillTasksRequest, KillTasksResponse, ListServicesRequest,
     ListServicesResponse, ListTasksRequest, ListTasksResponse, LogsChunk, LogsRequest,
@@ -12,9 +15,6 @@ use proto::v1::{
     UpdateServiceRequest,
 };
 use tonic::{Request, Response, Status};
-use vault_core::access::{Kind, Rights, Verb};
-use vault_core::state::State;
-use vault_core::task::Task;
 
 use super::{holders, logs, nodes, specs};
 use crate::api::admission::{Answers, Reader};
@@ -33,7 +33,7 @@ fn as_shown<'a>(
     state: &State,
     rights: &Rights,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
-) -> Vec<proto::v1::Task> {
+) -> Vec<coffer_proto::v1::Task> {
     let mut tasks: Vec<_> = tasks.collect();
     tasks.sort_by_key(|task| (task.service, task.slot, Reverse((task.created_index, task.id))));
     let lists_held =
@@ -41,7 +41,7 @@ fn as_shown<'a>(
     let describe = |task: &Arc<Task>| {
         let held = if lists_held { &task.held[..] } else { &[] };
         let held = holders::held_versions(state, rights, held);
-        proto::v1::Task { held, ..convert::task(state, rights, task) }
+        coffer_proto::v1::Task { held, ..convert::task(state, rights, task) }
     };
     tasks.into_iter().map(describe).collect()
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use proto::{spec, v1};
-use service_spec::message;
-use vault_core::access::{Kind, Rights, Verb};
-use vault_core::schedule::{JobProgress, obstacle, wanted_tasks};
-use vault_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
-use vault_core::state::State;
-use vault_core::task::TaskState;
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::schedule::{JobProgress, obstacle, wanted_tasks};
+use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
+use coffer_core::state::State;
+use coffer_core::task::TaskState;
+use coffer_proto::{spec, v1};
+use coffer_service_spec::message;
 
 use crate::api::convert::{HIDDEN, nanos, needed};
 use crate::api::request_error::RequestError;

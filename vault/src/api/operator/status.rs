@@ -1,22 +1,21 @@
 //! What `coffer status` shows: what all managers know that answer, so that each shows the same. It answers without a
 //! majority, too.
 
-use proto::v1;
-use vault_core::access::{Kind, Verb};
-use vault_core::backups::Backups;
-use vault_core::clocks::Difference;
-use vault_core::cluster::Cluster;
-use vault_core::health::{Warning, warnings};
-use vault_core::state::State;
-use vault_core::time::Timestamp;
+use coffer_core::access::{Kind, Verb};
+use coffer_core::backups::Backups;
+use coffer_core::clocks::Difference;
+use coffer_core::cluster::Cluster;
+use coffer_core::health::{Warning, warnings};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
 
 use crate::agent::worker::Worker;
 use crate::api::admission::Reader;
 use crate::api::convert::HIDDEN;
-use crate::manager::Manager;
 use crate::manager::admission::certificate_lifetime_secs;
 use crate::manager::controller_status::ControllerStatus;
-use crate::manager::own_certificate;
+use crate::manager::{Manager, own_certificate};
 use crate::metrics::cluster_health::{ClusterHealth, Seen};
 use crate::storage::watch::DiskState;
 

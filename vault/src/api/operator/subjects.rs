@@ -2,17 +2,17 @@
 
 use std::fmt::Display;
 
-use pki::ssh::Fingerprint;
-use proto::v1;
-use tonic::Status;
-use vault_core::access::{
+use coffer_core::access::{
     Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, Need, Rights, Role,
     SubjectName, Token, TokenDigest, Verb,
 };
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::limits::GROUP_CHANGE_MAX;
-use vault_core::state::State;
-use vault_core::time::Timestamp;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::limits::GROUP_CHANGE_MAX;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_pki::ssh::Fingerprint;
+use coffer_proto::v1;
+use tonic::Status;
 
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;

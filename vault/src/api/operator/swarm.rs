@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
-use proto::v1::swarm_server::Swarm;
-use proto::v1::{
+use coffer_core::access::{Kind, Need, Verb};
+use coffer_core::command::Action;
+use coffer_core::feature;
+use coffer_core::node::Role;
+use coffer_core::settings::SettingsChange;
+use coffer_proto::v1::swarm_server::Swarm;
+use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
     InitRequest, InitResponse, InspectSwarmRequest, InspectSwarmResponse, JoinRequest,
     JoinResponse, JoinTokensRequest, JoinTokensResponse, KeyStatus, KeyStatusRequest,
@@ -13,18 +18,13 @@ use proto::v1::{
     UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
 };
 use tonic::{Request, Response, Status};
-use vault_core::access::{Kind, Need, Verb};
-use vault_core::command::Action;
-use vault_core::feature;
-use vault_core::node::Role;
-use vault_core::settings::SettingsChange;
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
 use crate::agent::volumes::Volumes;
 use crate::api::admission::{Answers, Reader};
-use crate::api::errors::OrStatus as _;
-use crate::api::{convert, errors, read_consistency};
+use crate::api::errors::{self, OrStatus as _};
+use crate::api::{convert, read_consistency};
 use crate::manager::{self, Locked, Manager, UnlockKeys};
 use crate::node::port::Addresses;
 use crate::node::{Asked, CallError, Daemon, Prospect};

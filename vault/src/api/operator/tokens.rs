@@ -1,11 +1,11 @@
 //! `Tokens`: join tokens beside the two standing ones.
 
-use proto::v1;
-use proto::v1::tokens_server::Tokens;
+use coffer_core::node::Role;
+use coffer_core::time::Timestamp;
+use coffer_core::token::{Standing, Token};
+use coffer_proto::v1;
+use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
-use vault_core::node::Role;
-use vault_core::time::Timestamp;
-use vault_core::token::{Standing, Token};
 
 use crate::api::{convert, errors};
 use crate::manager::{TokenRefused, TokenWanted};

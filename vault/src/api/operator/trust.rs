@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use pki::access_token::{AccessToken, ENTROPY_BYTES};
-use pki::jwt::{self, KeySet};
-use pki::url::HttpsUrl;
-use proto::v1;
-use proto::v1::add_login_request::Way;
-use tonic::Status;
-use vault_core::access::{
+use coffer_core::access::{
     IdentityChange, Issuer, IssuerKind, JwtLogin, Login, Network, OidcClient, Policy, Step, Token,
     TokenDigest,
 };
-use vault_core::command::Action;
-use vault_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
-use vault_core::time::Timestamp;
+use coffer_core::command::Action;
+use coffer_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
+use coffer_core::time::Timestamp;
+use coffer_pki::access_token::{AccessToken, ENTROPY_BYTES};
+use coffer_pki::jwt::{self, KeySet};
+use coffer_pki::url::HttpsUrl;
+use coffer_proto::v1;
+use coffer_proto::v1::add_login_request::Way;
+use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::login;
@@ -44,7 +44,7 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
 /// Certificates and nothing else: strangers are sent those of a provider, and a file may have a key in it, too.
 fn ca_from(pem: &str) -> Result<String, Status> {
     let is_usable = pem.len() <= ISSUER_CA_BYTES_MAX
-        && pki::pem::pem_to_der(pem).is_ok()
+        && coffer_pki::pem::pem_to_der(pem).is_ok()
         && to_issuer(Some(pem)).is_ok();
     is_usable.then(|| pem.to_owned()).ok_or_else(|| {
         invalid(format_args!(

@@ -4,13 +4,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use coffer_core::cluster::Cluster;
+use coffer_pki::login::{LIFETIME_SECS, SERVER_NAME};
+use coffer_pki::pem::pem_to_der;
 use parking_lot::Mutex;
-use pki::login::{LIFETIME_SECS, SERVER_NAME};
-use pki::pem::pem_to_der;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use vault_core::cluster::Cluster;
 
 use crate::manager::{AccessError, Manager};
 use crate::node::Daemon;

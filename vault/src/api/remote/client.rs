@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::client::ClientCertificate;
+use coffer_pki::client::ClientCertificate;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -4,13 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::client::ClientCertificate;
-use pki::public::KeyDigest;
+use coffer_core::access::Rights;
+use coffer_core::places::LimitKey;
+use coffer_pki::client::ClientCertificate;
+use coffer_pki::public::KeyDigest;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use vault_core::access::Rights;
-use vault_core::places::LimitKey;
 
 use super::client::{Client, LOOK_EVERY, Refused};
 use super::files::Present;

@@ -6,10 +6,10 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::time::Timestamp;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use vault_core::id::{ServiceId, TaskId};
-use vault_core::time::Timestamp;
 
 use super::{Opened, What};
 

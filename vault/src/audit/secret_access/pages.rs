@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use vault_core::id::ObjectId;
-use vault_core::time::Timestamp;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
 
 use super::Opened;
 use super::files::{FILES_KEPT, path, read};

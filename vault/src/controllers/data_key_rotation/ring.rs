@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use coffer_core::limits::FORWARD_MS_MAX;
+use coffer_core::seal::{Epoch, KeyDigest};
 use tokio::time::timeout;
-use vault_core::limits::FORWARD_MS_MAX;
-use vault_core::seal::{Epoch, KeyDigest};
 
 use crate::client;
 use crate::manager::Manager;

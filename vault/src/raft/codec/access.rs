@@ -3,19 +3,18 @@
 mod requests;
 mod trust;
 
-use pki::public::KeyDigest;
-use pki::ssh::Fingerprint;
-use proto::stored::access_step::Step as Stored;
-use proto::stored::snapshot_record::Record;
-use proto::stored::{self, batch_step, login};
-use vault_core::access::{
+use coffer_core::access::{
     AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
-    Login, Names, Policy, RefusalKind, Role, Session, Step, SubjectName,
+    Login, Names, Policy, RefusalKind, Role, Session, Step, SubjectName, TokenDigest, Voucher,
 };
-use vault_core::access::{TokenDigest, Voucher};
-use vault_core::cluster::ApiRoot;
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::time::Timestamp;
+use coffer_core::cluster::ApiRoot;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
+use coffer_proto::stored::access_step::Step as Stored;
+use coffer_proto::stored::snapshot_record::Record;
+use coffer_proto::stored::{self, batch_step, login};
 
 pub(super) use requests::request_from;
 

@@ -1,9 +1,10 @@
 //! The heads of the audit: in commands, and in the cluster's record.
 
-use proto::stored::{self, command::Action as Stored};
-use vault_core::audit::{Chain, Finding, Head, Heads, Log, Loss, Published, Report, Step};
-use vault_core::id::NodeId;
-use vault_core::time::Timestamp;
+use coffer_core::audit::{Chain, Finding, Head, Heads, Log, Loss, Published, Report, Step};
+use coffer_core::id::NodeId;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
 
 use super::CodecError;
 use super::common::{sealed_from, sealed_to};

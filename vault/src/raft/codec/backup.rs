@@ -1,10 +1,10 @@
 //! Scheduled backups, stored.
 
-use proto::stored;
-use proto::stored::command::Action as Stored;
-use vault_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
-use vault_core::id::NodeId;
-use vault_core::time::Timestamp;
+use coffer_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::id::NodeId;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
 
 use super::CodecError;
 

@@ -2,24 +2,25 @@
 
 use std::sync::Arc;
 
-use pki::client::Holder;
-use pki::rotation::Generation;
-use proto::stored::{self, command::Action as Stored};
-use vault_core::access::Caller;
-use vault_core::attribution::Note;
-use vault_core::audit::Step as AuditStep;
-use vault_core::command::{
+use coffer_core::access::Caller;
+use coffer_core::attribution::Note;
+use coffer_core::audit::Step as AuditStep;
+use coffer_core::command::{
     Action, Actor, Command, CreateCluster, DestroyVersion, NewObject, NewVersion, RaiseLevel,
     Resealed, SealedAt, TaskChange, TaskReport, UpdateObject, UseEpoch,
 };
-use vault_core::feature::{Level, needed_to_apply};
-use vault_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::request::RequestId;
-use vault_core::seal::{Epoch, Kind, Sealed};
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
+use coffer_core::feature::{Level, needed_to_apply};
+use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::request::RequestId;
+use coffer_core::seal::{Epoch, Kind, Sealed};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
+use coffer_pki::client::Holder;
+use coffer_pki::rotation::Generation;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
 
 use super::common::{
     canary_from, class_from, class_to, driver_from, driver_to, held_from, held_to, role_from,

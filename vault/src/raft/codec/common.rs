@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use coffer_core::driver::{Driver, DriverName};
+use coffer_core::id::ObjectId;
+use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
+use coffer_core::seal::{Epoch, Sealed};
+use coffer_core::task::{Held, TaskState, TaskStatus};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Meta};
+use coffer_proto::stored;
 use prost::bytes::Bytes;
-use proto::stored;
-use vault_core::driver::{Driver, DriverName};
-use vault_core::id::ObjectId;
-use vault_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
-use vault_core::seal::{Epoch, Sealed};
-use vault_core::task::{Held, TaskState, TaskStatus};
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, Meta};
 
 use super::{CodecError, needed};
 
@@ -67,12 +67,13 @@ pub(super) fn status_to(status: &TaskStatus) -> stored::TaskStatus {
         at: status.at.nanos(),
         error: status.error.clone(),
         exit_code: status.exit_code,
-        container: status.container.as_deref().map(service_spec::message::container_to),
+        container: status.container.as_deref().map(coffer_service_spec::message::container_to),
     }
 }
 
 pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, CodecError> {
-    let container = status.container.map(service_spec::message::container_from).transpose()?;
+    let container =
+        status.container.map(coffer_service_spec::message::container_from).transpose()?;
     Ok(TaskStatus {
         state: state_from(status.state)?,
         at: Timestamp::from_nanos(status.at),

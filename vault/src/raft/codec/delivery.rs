@@ -1,14 +1,14 @@
 //! Canaries, rollbacks, and the nodes' reports of containers and units.
 
+use coffer_core::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
+use coffer_core::command::RolledBack;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+use coffer_proto::stored::canary_outcome::Result as StoredResult;
+use coffer_proto::stored::volume_use::Restart as StoredRestart;
+use coffer_proto::{bound, stored};
 use prost::Message as _;
-use proto::stored::canary_outcome::Result as StoredResult;
-use proto::stored::volume_use::Restart as StoredRestart;
-use proto::{bound, stored};
-use vault_core::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
-use vault_core::command::RolledBack;
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::time::Timestamp;
-use vault_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 
 use super::common::{class_from, class_to, held_from, held_to, versions_from, versions_to};
 use super::{CodecError, needed};

@@ -1,16 +1,16 @@
 //! Nodes, and what happens to them.
 
-use proto::stored;
-use proto::stored::command::Action as Stored;
-use vault_core::command::{Action, Issued, ManagerPlace, NodeUpdate};
-use vault_core::feature::Level;
-use vault_core::id::{NodeId, TokenId};
-use vault_core::labels::Labels;
-use vault_core::node::{
+use coffer_core::command::{Action, Issued, ManagerPlace, NodeUpdate};
+use coffer_core::feature::Level;
+use coffer_core::id::{NodeId, TokenId};
+use coffer_core::labels::Labels;
+use coffer_core::node::{
     Availability, Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, Role,
 };
-use vault_core::seal::Sealed;
-use vault_core::time::Timestamp;
+use coffer_core::seal::Sealed;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
 
 use super::common::{meta_from, meta_to, pin_from, role_from, role_to, sealed_to};
 use super::{CodecError, level_to, needed, root, seat};

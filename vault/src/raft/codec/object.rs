@@ -2,25 +2,24 @@
 
 use std::sync::Arc;
 
-use pki::issued::Record as IssuedRecord;
-use proto::bound;
-use proto::stored::{self, snapshot_record::Record};
-use service_spec::message::{port_from_message, port_message};
-use vault_core::access::Policy;
-use vault_core::access::SubjectName;
-use vault_core::cluster::{Cluster, VersionedUnlockKey};
-use vault_core::feature::Level;
-use vault_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
-use vault_core::labels::Labels;
-use vault_core::name::SecretName;
-use vault_core::pending_actions::PendingActions;
-use vault_core::request::RequestId;
-use vault_core::seal::Epoch;
-use vault_core::service::Reserved;
-use vault_core::state::{Restoring, Revoked, State};
-use vault_core::task::{Claim, Task};
-use vault_core::time::Timestamp;
-use vault_core::versioned::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
+use coffer_core::access::{Policy, SubjectName};
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::request::RequestId;
+use coffer_core::seal::Epoch;
+use coffer_core::service::Reserved;
+use coffer_core::state::{Restoring, Revoked, State};
+use coffer_core::task::{Claim, Task};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
+use coffer_pki::issued::Record as IssuedRecord;
+use coffer_proto::stored::snapshot_record::Record;
+use coffer_proto::{bound, stored};
+use coffer_service_spec::message::{port_from_message, port_message};
 
 use super::common::{
     class_from, class_to, driver_from, driver_to, held_from, held_to, meta_from, meta_to,

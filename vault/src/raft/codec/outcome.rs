@@ -1,10 +1,12 @@
 //! Remembered answers: outcomes and refusals.
 
-use proto::stored::{self, outcome::Outcome as Stored, refusal::Refusal as StoredRefusal};
-use vault_core::command::{HolderName, ObjectKind, Outcome, Refusal};
-use vault_core::id::{NodeId, ObjectId, TokenId};
-use vault_core::name::SecretName;
-use vault_core::versioned::VersionRef;
+use coffer_core::command::{HolderName, ObjectKind, Outcome, Refusal};
+use coffer_core::id::{NodeId, ObjectId, TokenId};
+use coffer_core::name::SecretName;
+use coffer_core::versioned::VersionRef;
+use coffer_proto::stored;
+use coffer_proto::stored::outcome::Outcome as Stored;
+use coffer_proto::stored::refusal::Refusal as StoredRefusal;
 
 use super::common::{versions_from, versions_to};
 use super::{CodecError, access, delivery, needed, root, token};

@@ -1,13 +1,13 @@
 //! The root and its rotation, stored.
 
-use pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
-use pki::url::HttpsUrl;
-use proto::stored;
-use proto::stored::root_step::Step as Stored;
-use vault_core::command::Refusal;
-use vault_core::id::NodeId;
-use vault_core::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
-use vault_core::seal::Sealed;
+use coffer_core::command::Refusal;
+use coffer_core::id::NodeId;
+use coffer_core::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
+use coffer_core::seal::Sealed;
+use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use coffer_pki::url::HttpsUrl;
+use coffer_proto::stored;
+use coffer_proto::stored::root_step::Step as Stored;
 
 use super::common::{pin_from, sealed_from, sealed_to};
 use super::{CodecError, needed};

@@ -1,11 +1,11 @@
 //! The managers' seats, and changes to them.
 
-use proto::stored;
-use proto::stored::change_seat::Change;
-use vault_core::command::Action;
-use vault_core::id::NodeId;
-use vault_core::node::KeyPin;
-use vault_core::seat::{Demotion, Seat, SeatChange};
+use coffer_core::command::Action;
+use coffer_core::id::NodeId;
+use coffer_core::node::KeyPin;
+use coffer_core::seat::{Demotion, Seat, SeatChange};
+use coffer_proto::stored;
+use coffer_proto::stored::change_seat::Change;
 
 use super::common::pin_from;
 use super::{CodecError, needed};

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use proto::stored::{self, command::Action as Stored};
-use service_spec::message::{spec_from, spec_to, status_from, status_to, task_from, task_to};
-use vault_core::access::{Names, SubjectName};
-use vault_core::command::{Action, NewTask, TaskChange, Turn, UpdateService};
-use vault_core::id::{NodeId, ServiceId, TaskId};
-use vault_core::service::{Service, ServiceSpec};
+use coffer_core::access::{Names, SubjectName};
+use coffer_core::command::{Action, NewTask, TaskChange, Turn, UpdateService};
+use coffer_core::id::{NodeId, ServiceId, TaskId};
+use coffer_core::service::{Service, ServiceSpec};
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
+use coffer_service_spec::message::{
+    spec_from, spec_to, status_from, status_to, task_from, task_to,
+};
 
 use super::common::{meta_from, meta_to};
 use super::{CodecError, needed};

@@ -1,8 +1,8 @@
 //! The settings of the cluster, stored.
 
-use proto::stored;
-use vault_core::labels::Labels;
-use vault_core::settings::{Settings, SettingsChange};
+use coffer_core::labels::Labels;
+use coffer_core::settings::{Settings, SettingsChange};
+use coffer_proto::stored;
 
 use super::CodecError;
 

@@ -13,38 +13,36 @@ mod values;
 mod workers;
 use std::collections::BTreeMap;
 
-use pki::rotation::Generation;
-use vault_core::access::Caller;
-use vault_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
-use vault_core::cluster::Cluster;
-use vault_core::cluster::VersionedUnlockKey;
-use vault_core::command::{
+use coffer_core::access::Caller;
+use coffer_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::command::{
     Action, Actor, Command, CreateCluster, DestroyVersion, HolderName, Issued, NewObject, NewTask,
     NewVersion, NodeUpdate, ObjectKind, Outcome, RaiseLevel, Refusal, Resealed, SealedAt,
     TaskChange, TaskReport, UpdateObject, UseEpoch,
 };
-use vault_core::feature::Level;
-use vault_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId, TokenId};
-use vault_core::labels::Labels;
-use vault_core::name::{SecretName, ServiceName};
-use vault_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
-use vault_core::pending_actions::PendingActions;
-use vault_core::request::RequestId;
-use vault_core::root::{NodeTrust, Roots};
-use vault_core::seal::{Epoch, Kind, Sealed};
-use vault_core::seat::Seat;
-use vault_core::service::{
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId, TokenId};
+use coffer_core::labels::Labels;
+use coffer_core::name::{SecretName, ServiceName};
+use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::request::RequestId;
+use coffer_core::root::{NodeTrust, Roots};
+use coffer_core::seal::{Epoch, Kind, Sealed};
+use coffer_core::seat::Seat;
+use coffer_core::service::{
     GivenFile, Grant, Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
-use vault_core::state::{Restoring, State};
-use vault_core::task::{Held, Task, TaskState, TaskStatus};
-use vault_core::time::Timestamp;
-use vault_core::token::{NewToken, Purpose, Redeem, Standing, TokenDigest};
-use vault_core::versioned::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
+use coffer_core::state::{Restoring, State};
+use coffer_core::task::{Held, Task, TaskState, TaskStatus};
+use coffer_core::time::Timestamp;
+use coffer_core::token::{NewToken, Purpose, Redeem, Standing, TokenDigest};
+use coffer_core::versioned::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
+use coffer_pki::rotation::Generation;
 
 use super::*;
 use crate::testing::assert_golden;
-
 use tokens::{bound_token, new_token, redeem, ticket, token_id};
 use values::held;
 
@@ -81,8 +79,8 @@ pub(in crate::raft) fn create_cluster() -> CreateCluster {
             lock_version: 0,
             pending_unlock_key: None,
             api_root: None,
-            audit: vault_core::audit::Heads::default(),
-            settings: vault_core::settings::Settings::default(),
+            audit: coffer_core::audit::Heads::default(),
+            settings: coffer_core::settings::Settings::default(),
             backups: Backups::default(),
             roots: Roots::default(),
         },

@@ -1,10 +1,10 @@
 //! Join tokens beside the standing ones, stored.
 
-use proto::stored;
-use service_spec::message::{grant_from, grant_to, spec_from, spec_to};
-use vault_core::id::{NodeId, ServiceId, TokenId};
-use vault_core::time::Timestamp;
-use vault_core::token::{NewToken, Purpose, Redeem, Standing, Token, TokenDigest};
+use coffer_core::id::{NodeId, ServiceId, TokenId};
+use coffer_core::time::Timestamp;
+use coffer_core::token::{NewToken, Purpose, Redeem, Standing, Token, TokenDigest};
+use coffer_proto::stored;
+use coffer_service_spec::message::{grant_from, grant_to, spec_from, spec_to};
 
 use super::common::{role_from, role_to};
 use super::{CodecError, needed};
@@ -119,10 +119,10 @@ fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::node::Role;
+    use coffer_core::state::Restoring;
+    use coffer_proto::stored::snapshot_record::Record;
     use prost::Message;
-    use proto::stored::snapshot_record::Record;
-    use vault_core::node::Role;
-    use vault_core::state::Restoring;
 
     use super::*;
     use crate::raft::codec::{record_of, records_of, restore};

@@ -5,6 +5,10 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_core::command::{Command, Outcome};
+use coffer_core::limits::{FORWARD_MS_MAX, PEER_MESSAGE_BYTES_MAX, SNAPSHOT_PIECE_BYTES};
+use coffer_proto::v1;
+use coffer_proto::v1::raft_client::RaftClient;
 use futures_util::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -15,13 +19,9 @@ use openraft::raft::{
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
-use proto::v1;
-use proto::v1::raft_client::RaftClient;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use vault_core::command::{Command, Outcome};
-use vault_core::limits::{FORWARD_MS_MAX, PEER_MESSAGE_BYTES_MAX, SNAPSHOT_PIECE_BYTES};
 
 use super::envelope::Envelope;
 use super::late::Late;

@@ -1,9 +1,9 @@
 //! What every call between managers carries: the cluster, its recovery epoch, from whom, to whom. A log or a
 //! vote of another cluster, or of a time before a recovery, is found out before Raft sees it.
 
+use coffer_core::id::ClusterId;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Status};
-use vault_core::id::ClusterId;
 
 const CLUSTER: &str = "coffer-cluster";
 const EPOCH: &str = "coffer-epoch";

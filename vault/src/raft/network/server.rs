@@ -5,29 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use coffer_core::feature::Level;
+use coffer_core::id::NodeId;
+use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
+use coffer_core::node::KeyPin;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_proto::v1;
+use coffer_proto::v1::raft_server::Raft as RaftCalls;
 use futures_util::{Stream, StreamExt};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Raft, ReadPolicy};
-use proto::v1;
-use proto::v1::raft_server::Raft as RaftCalls;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
-use vault_core::feature::Level;
-use vault_core::id::NodeId;
-use vault_core::limits::SNAPSHOT_FILE_BYTES_MAX;
-use vault_core::node::KeyPin;
-#[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
 
 use super::envelope::Envelope;
 use super::late::Late;
 use super::wire;
 use crate::os::clock::Stamps;
-use crate::os::entropy;
 use crate::os::error_chain::chain;
-use crate::os::simulation;
+use crate::os::{entropy, simulation};
 use crate::raft::codec::{self, CodecError};
 use crate::raft::machine::{DRAFT_SUFFIX, Draft, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::raft::types::{Proposal, Types, log_id};

@@ -1,11 +1,13 @@
 //! Raft's messages: openraft's to protobuf and back. What is read is checked.
 
+use coffer_core::seal::{Epoch, KEY_BYTES};
+use coffer_proto::{stored, v1};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest};
-use openraft::raft::{TransferLeaderRequest, VoteResponse};
-use proto::{stored, v1};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
+};
 use tonic::Status;
-use vault_core::seal::{Epoch, KEY_BYTES};
 use zeroize::Zeroizing;
 
 use crate::raft::codec::{self, CodecError, decode_payload, encode_payload};

@@ -3,11 +3,11 @@
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+use coffer_core::cluster::Cluster;
+use coffer_core::seal::{self, SealContext, Sealed};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
 use tokio::time::sleep;
-use vault_core::cluster::Cluster;
-use vault_core::seal::{self, SealContext, Sealed};
-use vault_core::state::State;
-use vault_core::versioned::Class;
 
 use super::format::{FormatError, Header, Reader, Writer};
 use super::lock::{Key, Lock, UnlockError};
@@ -97,7 +97,7 @@ fn header_of(cluster: &Cluster, state: &State) -> Header {
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Header {
         cluster: cluster.id,
-        node: vault_core::id::NodeId::from_entropy([0; 17]),
+        node: coffer_core::id::NodeId::from_entropy([0; 17]),
         recovery_epoch: 0,
         index: state.index(),
         taken_at: state.clock(),

@@ -10,9 +10,9 @@
 
 use std::io::{self, Read, Write};
 
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::time::Timestamp;
 use ring::digest::{Context, SHA256};
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::time::Timestamp;
 use zeroize::Zeroizing;
 
 use crate::storage::seal::array;

@@ -11,7 +11,7 @@ pub const NAME: &str = "keygen";
 
 /// Makes one pair.
 pub fn main() -> ExitCode {
-    vault_memory::harden();
+    coffer_memory::harden();
     let (identity, recipient) = lock::new_identity();
     let mut out = io::stdout().lock();
     match out.write_all(&identity).and_then(|()| out.flush()) {

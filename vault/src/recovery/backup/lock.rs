@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use age::secrecy::{ExposeSecret, SecretString};
 use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
-use vault_core::limits::{BACKUP_RECIPIENTS_MAX, PASSPHRASE_BYTES_MIN};
+use coffer_core::limits::{BACKUP_RECIPIENTS_MAX, PASSPHRASE_BYTES_MIN};
 use zeroize::Zeroizing;
 
 /// scrypt's cost as a power of two: age's own choice, about a second and 256 MiB.

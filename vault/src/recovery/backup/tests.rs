@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 
 use age::secrecy::ExposeSecret;
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::time::Timestamp;
 use static_assertions::assert_not_impl_any;
-use vault_core::id::{ClusterId, NodeId};
-use vault_core::time::Timestamp;
 use zeroize::Zeroizing;
 
 use super::format::{FormatError, Header, Reader, Writer};

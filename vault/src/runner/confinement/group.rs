@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use vault_memory::filters;
+use coffer_memory::filters;
 
 /// Another helper may remove the group of all tasks between two steps of this one.
 const TRIES: usize = 100;

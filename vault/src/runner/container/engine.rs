@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::service::{Port, Protocol, Word};
 use hyper::Method;
 use serde_json::{Value, json};
-use vault_core::limits::ENGINE_ANSWER_MAX;
-use vault_core::service::{Port, Protocol, Word};
 
 use crate::os::unix_http::{JSON, Local, LocalError, next, quoted};
 use crate::runner::limits::UNPACK_MAX;

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use coffer_core::access::Network;
+use coffer_core::service::NETWORK_LABEL;
 use hyper::Method;
 use serde_json::{Value, json};
-use vault_core::access::Network;
-use vault_core::service::NETWORK_LABEL;
 
 use super::engine::Engine;
 use crate::os::unix_http::{LocalError, quoted};

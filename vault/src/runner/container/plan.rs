@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-use proto::processes as wire;
+use coffer_proto::processes as wire;
 use serde_json::{Map, Value, json};
 
 use super::engine::image_name;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use coffer_core::limits::{ENGINE_ASK_EVERY, ENGINE_SILENT};
+use coffer_core::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use vault_core::limits::{ENGINE_ASK_EVERY, ENGINE_SILENT};
-use vault_core::time::Timestamp;
 
 use super::Engine;
 use crate::os::clock;

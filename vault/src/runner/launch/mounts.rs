@@ -5,13 +5,13 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use coffer_memory::sys;
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, MoveMountFlags,
     OpenTreeFlags,
 };
-use vault_memory::sys;
 
 use crate::runner::error::{At, Failure, Step};
 use crate::runner::limits::{HIDDEN_OPTIONS, RUN_OPTIONS, SCRATCH_OPTIONS};

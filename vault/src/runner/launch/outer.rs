@@ -9,10 +9,10 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
+use coffer_memory::sys;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
-use vault_memory::sys;
 
 use super::relay::Relay;
 use super::{INIT, LAUNCH, NAME, SELF, next, report, request, upstream};

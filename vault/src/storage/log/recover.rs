@@ -254,7 +254,7 @@ fn is_seal(batch: &Batch) -> bool {
 /// What it means that nothing more was read at `end`.
 fn stop(segment: &mut Segment<'_>, end: usize, last: u64, is_end: bool) -> Result<Stop, LogError> {
     #[cfg(debug_assertions)]
-    if vault_core::planted::on(vault_core::planted::Bug::DamageTakenForTornTail) {
+    if coffer_core::planted::on(coffer_core::planted::Bug::DamageTakenForTornTail) {
         return Ok(if is_end { Stop::Clean } else { Stop::Torn });
     }
     let mut at = end;

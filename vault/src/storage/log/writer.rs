@@ -11,9 +11,9 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc::UnboundedSender;
 #[cfg(debug_assertions)]
-use vault_core::planted::{self, Bug};
+use coffer_core::planted::{self, Bug};
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::error::LogError;
 use super::format::{

@@ -1,24 +1,19 @@
 //! `coffer secret edit`: as for a config, but the file is in memory or nowhere, and is never kept.
 
 use std::num::NonZeroU64;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::Draft;
-use super::EditError;
-use super::MEMORY;
-use super::run_editor;
-use super::store;
+use coffer_core::versioned::Class;
+
+use super::{Draft, EditError, MEMORY, run_editor, store};
 use crate::client::Client;
 use crate::commands::versioned::rotate;
-use crate::context;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::out;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
-use vault_core::versioned::Class;
+use crate::{context, out};
 
 /// tmpfs and ramfs, as statfs(2) names them.
 const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];

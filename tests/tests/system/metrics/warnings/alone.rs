@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use pki::key::{KeyDocument, SigningKey};
-use pki::root::{RootPlan, issue_root};
-use tests::cluster::nodes;
-use tests::{Node, faketime, skipped, wait_until};
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::root::{RootPlan, issue_root};
+use coffer_tests::cluster::nodes;
+use coffer_tests::{Node, faketime, skipped, wait_until};
 
 use super::{Watched, cured, form, told};
 
@@ -97,14 +97,14 @@ fn a_lone_manager_tells_of_its_backups_and_of_its_root() {
 /// Has the cluster go over to a root of ours.
 #[track_caller]
 fn bring_root_that_ends_in(node: &Node, days: u64) {
-    let random = vault::os::entropy::source();
+    let random = coffer_daemon::os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     let key = SigningKey::parse(document.expose(), &random).unwrap();
-    let now_secs = vault::os::clock::now().secs() - (3_650 - days) * 86_400;
+    let now_secs = coffer_daemon::os::clock::now().secs() - (3_650 - days) * 86_400;
     let plan = RootPlan { cluster: "ours", generation: 1, now_secs, serial: [7; 20] };
     let (certificate, secret) = (node.scratch().path("root.pem"), node.scratch().path("root.key"));
     fs::write(&certificate, issue_root(&plan, &key).unwrap()).unwrap();
-    let base64 = tests::Run::of(Command::new("base64").arg("-w0"), document.expose()).stdout;
+    let base64 = coffer_tests::Run::of(Command::new("base64").arg("-w0"), document.expose()).stdout;
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
     fs::write(&secret, pem).unwrap();
     let [certificate, secret] = [&certificate, &secret].map(|path| path.to_str().unwrap());

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use tests::cluster::id;
-use tests::wire::field;
-use tests::{Node, Wire, faketime, wait_until};
-use vault::audit::{Audit, Filter, Record, Settings, Span};
-use vault::manager::Files;
-use vault::storage::log::LogKey;
-use vault_core::access::Call;
-use vault_core::audit::{DAY_SECS, Log};
+use coffer_core::access::Call;
+use coffer_core::audit::{DAY_SECS, Log};
+use coffer_daemon::audit::{Audit, Filter, Record, Settings, Span};
+use coffer_daemon::manager::Files;
+use coffer_daemon::storage::log::LogKey;
+use coffer_tests::cluster::id;
+use coffer_tests::wire::field;
+use coffer_tests::{Node, Wire, faketime, wait_until};
 
 use super::alone::with_clocks;
 use super::{Watched, cured, form, told};
@@ -20,7 +20,7 @@ use super::{Watched, cured, form, told};
 const LOSS: &str = "the audit log '{log}' of manager";
 const SINK: &str = "the audit {sink} of manager";
 
-fn coffer(node: &Node, line: &str) -> tests::Run {
+fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
     node.coffer(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -46,8 +46,12 @@ fn go_to_day(all: &[Watched<'_>], day: i64) {
 fn as_root(node: &Node, keep_secs: u64) -> Audit {
     let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
-    vault::manager::audit::open(&files.folder, &key, Settings { keep_secs, ..Settings::default() })
-        .unwrap()
+    coffer_daemon::manager::audit::open(
+        &files.folder,
+        &key,
+        Settings { keep_secs, ..Settings::default() },
+    )
+    .unwrap()
 }
 
 /// Writes the changes anew, as a chain that is whole, with every removal blamed on somebody else. Puts older reads back, and

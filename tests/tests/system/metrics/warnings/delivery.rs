@@ -1,6 +1,6 @@
 //! A dead worker, whose task still has the old password.
 
-use tests::{cluster, wait_until};
+use coffer_tests::{cluster, wait_until};
 
 use super::{Watched, told};
 

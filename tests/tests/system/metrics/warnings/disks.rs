@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use tests::cluster::nodes;
-use tests::{BadDisk, wait_until};
+use coffer_tests::cluster::nodes;
+use coffer_tests::{BadDisk, wait_until};
 
 use super::{cured, form, told};
 

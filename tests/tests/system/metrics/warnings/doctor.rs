@@ -6,10 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::warnings::{FINDINGS, Finding};
+use coffer_tests::{BadDisk, Node, Run, Scratch, binaries, skipped};
 use serde_json::Value;
-use tests::node::{clean, is_root};
-use tests::warnings::{FINDINGS, Finding};
-use tests::{BadDisk, Node, Run, Scratch, binaries, skipped};
 
 /// Runs what follows as somebody who is not root.
 const AS_USER: &str = "setpriv --reuid 61239 --regid 61239 --clear-groups";

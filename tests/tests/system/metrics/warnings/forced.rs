@@ -1,8 +1,8 @@
 //! A new cluster is forced although most managers live, and later without them: nobody is told to force another one.
 
+use coffer_tests::Run;
+use coffer_tests::cluster::{id, join, leader, nodes, token};
 use rustix::process::Signal;
-use tests::Run;
-use tests::cluster::{id, join, leader, nodes, token};
 
 use super::{cured, form, told};
 

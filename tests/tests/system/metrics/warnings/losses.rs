@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tests::cluster::{join, leader, nodes, token};
-use tests::{faketime, skipped, wait_until};
+use coffer_tests::cluster::{join, leader, nodes, token};
+use coffer_tests::{faketime, skipped, wait_until};
 
 use super::{Watched, cured, form, told};
 

@@ -1,7 +1,7 @@
 //! Changes of the managers that wait for one that is down, and a manager that missed its removal.
 
-use tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
-use tests::wait_until;
+use coffer_tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
+use coffer_tests::wait_until;
 
 use super::{Watched, cured, form, told};
 

@@ -1,6 +1,6 @@
 //! Services that do not run as they should. The minute that they are given passes by a moved clock.
 
-use tests::{faketime, wait_until};
+use coffer_tests::{faketime, wait_until};
 
 use super::alone::with_clocks;
 use super::{cured, form, told};

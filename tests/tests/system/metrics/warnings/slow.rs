@@ -2,12 +2,12 @@
 
 use std::thread;
 
+use coffer_tests::cluster::{leader, nodes};
+use coffer_tests::messages::{CreateValuesRequest, NewValue, ValueSpec};
+use coffer_tests::node::own_address;
+use coffer_tests::proxy::Proxies;
+use coffer_tests::{Node, Wire};
 use prost::Message;
-use tests::cluster::{leader, nodes};
-use tests::messages::{CreateValuesRequest, NewValue, ValueSpec};
-use tests::node::own_address;
-use tests::proxy::Proxies;
-use tests::{Node, Wire};
 
 use super::{Watched, cured, told, unite};
 
@@ -27,7 +27,7 @@ fn a_manager_behind_a_slow_link_is_told_of_by_all() {
     let proxies = Proxies::start(&nodes.each_ref().map(door));
     let all = nodes.each_ref().map(|node| Watched::start(node, &[]));
     let runs = |at: usize| {
-        let pid = all[at].daemon.borrow().as_ref().map(tests::Daemon::pid);
+        let pid = all[at].daemon.borrow().as_ref().map(coffer_tests::Daemon::pid);
         proxies.runs(at, pid);
     };
     (0..all.len()).for_each(runs);

@@ -1,9 +1,9 @@
 //! What the state keeps of certificates: of which, for how long, and which are taken back.
 
-use pki::issued::{self, ChainError};
-use pki::key::{KeyDocument, SigningKey};
-use pki::leaf::{LeafPlan, issue_leaf};
-use pki::root::{RootPlan, issue_root};
+use coffer_pki::issued::{self, ChainError};
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::leaf::{LeafPlan, issue_leaf};
+use coffer_pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
 
 use super::*;
@@ -107,7 +107,7 @@ fn every_certificate_is_recorded_the_root_first() {
         end_secs: NOW_SECS + 90 * DAY_SECS,
         request: Vec::new(),
         role: Role::Worker,
-        issuer: pki::rotation::Generation(1),
+        issuer: coffer_pki::rotation::Generation(1),
     };
     let renew = Action::RenewNode(node_id(4), renewal, Some(KeyPin([4; 32])));
     state.run(4, at_secs(NOW_SECS + 60, renew));

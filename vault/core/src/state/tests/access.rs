@@ -7,8 +7,8 @@ mod properties;
 mod requests;
 mod tenants;
 
-use pki::public::KeyDigest as SessionKey;
-use pki::ssh::Fingerprint;
+use coffer_pki::public::KeyDigest as SessionKey;
+use coffer_pki::ssh::Fingerprint;
 
 use super::*;
 use crate::access::{

@@ -91,7 +91,7 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
         end_secs: 500 * DAY,
         role,
         request: Vec::new(),
-        issuer: pki::rotation::Generation(1),
+        issuer: coffer_pki::rotation::Generation(1),
     };
     Action::RenewNode(node_id(n), issued, None)
 }

@@ -1,7 +1,7 @@
 //! The root changes while nodes come, go and change their roles; and who signs by it.
 
-use pki::rotation::{Generation, Manner, Options, Phase, Step as Next};
-use pki::url::HttpsUrl;
+use coffer_pki::rotation::{Generation, Manner, Options, Phase, Step as Next};
+use coffer_pki::url::HttpsUrl;
 
 use super::nodes::{admit_by, change, demote, managers, node_id};
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use pki::rotation::Generation;
+use coffer_pki::rotation::Generation;
 
 use super::rights::raised;
 use super::*;

@@ -1,6 +1,6 @@
 //! Which keys prove a node while its certificate is renewed.
 
-use pki::rotation::Generation;
+use coffer_pki::rotation::Generation;
 
 use super::nodes::{admit, node_id};
 use super::*;

@@ -1,8 +1,8 @@
 //! The rotation of the root: which step is taken when, what nodes are told of it, and what stands afterwards.
 
-use pki::key::{KeyDocument, SigningKey};
-use pki::root::{RootPlan, issue_root, key_digest};
-use pki::rotation::{Ack, Generation, Manner, Options, Phase, Step as Next};
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::root::{RootPlan, issue_root, key_digest};
+use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Step as Next};
 use ring::rand::SystemRandom;
 
 use super::nodes::{admit, managers, node_id};

@@ -129,7 +129,7 @@ fn a_key_of_another_node_joins_with_no_other_token_and_renews_nobody() {
         end_secs: 9,
         role: Role::Manager,
         request: Vec::new(),
-        issuer: pki::rotation::Generation(1),
+        issuer: coffer_pki::rotation::Generation(1),
     };
     let other = node(2, Role::Manager);
     let renewed = state.run(7, at(30, Action::RenewNode(other.id, issued, Some(other.pins[0]))));
@@ -339,7 +339,7 @@ fn action(state: &State, step: &Step) -> Action {
                 end_secs: 9,
                 role,
                 request: Vec::new(),
-                issuer: pki::rotation::Generation(1),
+                issuer: coffer_pki::rotation::Generation(1),
             };
             Action::RenewNode(id, issued, Some(pin(old)))
         }

@@ -1,11 +1,11 @@
 //! What is asked for around a container, in the words of a stock engine.
 
-use proto::swarmkit::{
+use coffer_core::service::{self, ContainerOptions, Source};
+use coffer_proto::swarmkit::{
     Annotations, BindOptions, ContainerSpec, DnsConfig, Driver, Endpoint, EngineUlimit, Flag,
     Mount, Network, NetworkAttachment, NetworkSpec, ResourceRequirements, Resources, TmpfsOptions,
     VolumeOptions,
 };
-use vault_core::service::{self, ContainerOptions, Source};
 
 use crate::client::wire::port_to;
 

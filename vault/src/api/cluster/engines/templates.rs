@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::swarmkit::{ContainerSpec, ValueReference};
-use vault_core::assignment::{Assignment, ValueKey};
-use vault_core::id::{NodeId, TaskId};
-use vault_core::task::TaskState;
-use vault_core::versioned::Class;
+use coffer_core::assignment::{Assignment, ValueKey};
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::task::TaskState;
+use coffer_core::versioned::Class;
+use coffer_proto::swarmkit::{ContainerSpec, ValueReference};
 
 use crate::agent::filling::{FillError, Filler, Here, Part, Recipient};
 use crate::agent::{Value, Values};

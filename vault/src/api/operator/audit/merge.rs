@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use coffer_core::audit::Log;
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_answer::Answer;
 use futures_util::future::join_all;
 use prost::Message as _;
-use proto::v1;
-use proto::v1::audit_answer::Answer;
 use tokio::time::Instant;
-use vault_core::audit::Log;
-use vault_core::time::Timestamp;
 
 use super::nodes::{Holder, Nodes};
 use crate::client::audit::{OPENS, PAGE_RECORDS_MAX};

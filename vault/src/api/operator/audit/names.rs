@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1;
-use vault_core::access::{Kind, Rights, Verb};
-use vault_core::audit::Log;
-use vault_core::id::{NodeId, ObjectId};
-use vault_core::name::Folded;
-use vault_core::state::State;
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::audit::Log;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::name::Folded;
+use coffer_core::state::State;
+use coffer_proto::v1;
 
 use super::merge::{Merge, Source};
 use super::nodes::{Holder, Nodes};

@@ -4,12 +4,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::v1;
+use coffer_core::id::NodeId;
+use coffer_core::node::Role;
+use coffer_core::state::State;
+use coffer_proto::v1;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use vault_core::id::NodeId;
-use vault_core::node::Role;
-use vault_core::state::State;
 
 use crate::api::admission::Reader;
 use crate::client::audit::{Files, OPENS, Relay, as_open};

@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::v1;
-use proto::v1::audit_answer::Answer;
+use coffer_core::access::{CALLS, Kind, Verb};
+use coffer_core::audit::Log;
+use coffer_core::id::ObjectId;
+use coffer_core::limits::PAGE_DEFAULT;
+use coffer_core::service::Service;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_answer::Answer;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::Status;
-use vault_core::access::{CALLS, Kind, Verb};
-use vault_core::audit::Log;
-use vault_core::id::ObjectId;
-use vault_core::limits::PAGE_DEFAULT;
-use vault_core::service::Service;
 
 use super::merge::{Merge, Source};
 use super::names::{Names, rights};

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
+use coffer_core::feature::{self, PIPELINES};
+use coffer_core::node::Node;
+use coffer_core::seal::Kind;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_proto::v1;
 use futures_util::future::join_all;
-use proto::v1;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use vault_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
-use vault_core::feature::{self, PIPELINES};
-use vault_core::node::Node;
-use vault_core::seal::Kind;
-use vault_core::state::State;
-use vault_core::time::Timestamp;
 
 use super::nodes::reason;
 use crate::api::cluster::audit::check;

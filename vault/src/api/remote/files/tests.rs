@@ -20,8 +20,8 @@ fn key_pem(credentials: &Credentials) -> String {
     format!("-----BEGIN PRIVATE KEY-----\n{text}\n-----END PRIVATE KEY-----\n")
 }
 
-fn key_of(credentials: &Credentials) -> pki::public::KeyDigest {
-    let chain = pki::identity::pem_to_der(&credentials.chain).unwrap();
+fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
+    let chain = coffer_pki::identity::pem_to_der(&credentials.chain).unwrap();
     ClientCertificate::read(&chain[0]).unwrap().key
 }
 

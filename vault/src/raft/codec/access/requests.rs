@@ -1,10 +1,10 @@
 //! Requests for a role, and their steps.
 
-use proto::stored::{self, access_request_step};
-use vault_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
-use vault_core::attribution::Note;
-use vault_core::id::ObjectId;
-use vault_core::time::Timestamp;
+use coffer_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
+use coffer_core::attribution::Note;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored::{self, access_request_step};
 
 use super::subject_from;
 use crate::raft::codec::{CodecError, needed};

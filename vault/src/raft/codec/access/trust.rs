@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use pki::jwt::KeySet;
-use pki::url::HttpsUrl;
-use proto::stored;
-use proto::stored::snapshot_record::Record;
-use vault_core::access::{
+use coffer_core::access::{
     CodeDigest, Issuer, IssuerKind, IssuerName, JwtEntry, JwtLogin, Network, OidcClient, Policy,
     Token, TokenDigest,
 };
-use vault_core::id::ObjectId;
-use vault_core::time::Timestamp;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+use coffer_pki::jwt::KeySet;
+use coffer_pki::url::HttpsUrl;
+use coffer_proto::stored;
+use coffer_proto::stored::snapshot_record::Record;
 
 use super::{digest, key_from, session_from, session_to, subject_from, subjects_from};
 use crate::raft::codec::{CodecError, needed};

@@ -1,13 +1,13 @@
 //! Identities, bindings and logins, in the log and in snapshots.
 
-use pki::public::KeyDigest as SessionKey;
-use pki::ssh::Fingerprint;
-use vault_core::access::{
+use coffer_core::access::{
     AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
     Names, Policy, RefusalKind, RequestStep, Role, Step, SubjectName, Verdict, Wanted,
 };
-use vault_core::attribution::Note;
-use vault_core::cluster::ApiRoot;
+use coffer_core::attribution::Note;
+use coffer_core::cluster::ApiRoot;
+use coffer_pki::public::KeyDigest as SessionKey;
+use coffer_pki::ssh::Fingerprint;
 
 use super::*;
 
@@ -111,7 +111,7 @@ fn requests_and_applied_files_read_as_they_were_written_in_the_log_and_in_snapsh
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert!(
-            command_from(stored.clone(), vault_core::feature::PEOPLE).is_err(),
+            command_from(stored.clone(), coffer_core::feature::PEOPLE).is_err(),
             "{name} at level 11"
         );
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");

@@ -1,7 +1,7 @@
 //! What came to clusters after their first form.
 
-use vault_core::seat::{Demotion, SeatChange};
-use vault_core::settings::SettingsChange;
+use coffer_core::seat::{Demotion, SeatChange};
+use coffer_core::settings::SettingsChange;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! The commands that end canaries and report volumes.
 
-use vault_core::canary::{Decision, Failure};
-use vault_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+use coffer_core::canary::{Decision, Failure};
+use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 
 use super::{Action, Class, NodeId, ObjectId, held};
 

@@ -1,8 +1,8 @@
 //! The root's rotation: its commands, and what stands of it in clusters and nodes.
 
-use pki::rotation::{Ack, Manner, Options, Phase, Rotation};
-use pki::url::HttpsUrl;
-use vault_core::root::{Begin, Change, RootRefusal, Step};
+use coffer_core::root::{Begin, Change, RootRefusal, Step};
+use coffer_pki::rotation::{Ack, Manner, Options, Phase, Rotation};
+use coffer_pki::url::HttpsUrl;
 
 use super::*;
 

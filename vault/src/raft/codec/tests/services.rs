@@ -1,15 +1,15 @@
 //! Services, as far as the first version did not know them.
 
-use vault_core::command::{Turn, UpdateService};
-use vault_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
-use vault_core::name::{Target, VariableName};
-use vault_core::service::{
+use coffer_core::command::{Turn, UpdateService};
+use coffer_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
+use coffer_core::name::{Target, VariableName};
+use coffer_core::service::{
     Attachment, Cause, ContainerOptions, Delivery, DnsConfig, FailureAction, Follow, Health,
     Hostname, Image, ImageRef, ImageUser, Limits, LogDriver, Mount, Network, Order, Platform, Port,
     Privileges, Progress, Protocol, Purpose, Reserved, RestartCondition, RunAs, Service, Signal,
     Source, Stop, Ulimit, Update, Volume, Workdir,
 };
-use vault_core::task::{Claim, ContainerStatus};
+use coffer_core::task::{Claim, ContainerStatus};
 
 use super::*;
 
@@ -241,8 +241,8 @@ fn the_largest_service_that_is_taken_comes_back() {
         spec_index: 99,
         former: former.collect(),
         previous: Some(Arc::new(most.clone())),
-        team: vault_core::access::Names::parse("shop-*").ok(),
-        changed_by: vault_core::access::SubjectName::parse("alice").ok(),
+        team: coffer_core::access::Names::parse("shop-*").ok(),
+        changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, most)
     };
     let record = stored::snapshot_record::Record::Service(service::service_to(&service));

@@ -1,12 +1,12 @@
 //! Issuers, tokens, and the logins and sessions of programs, in the log and in snapshots.
 
-use pki::jwt::KeySet;
-use pki::public::KeyDigest as SessionKey;
-use pki::url::HttpsUrl;
-use vault_core::access::{
+use coffer_core::access::{
     self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerKind, IssuerName, JwtEntry,
     JwtLogin, Login, Names, Network, OidcClient, Policy, Role, Step, SubjectName,
 };
+use coffer_pki::jwt::KeySet;
+use coffer_pki::public::KeyDigest as SessionKey;
+use coffer_pki::url::HttpsUrl;
 
 use super::*;
 

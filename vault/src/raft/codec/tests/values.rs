@@ -1,6 +1,6 @@
 //! What came later with secrets and configs: templates, and versions that some tasks read first.
 
-use vault_core::driver::{Driver, DriverName};
+use coffer_core::driver::{Driver, DriverName};
 
 use super::*;
 

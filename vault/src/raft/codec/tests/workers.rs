@@ -1,9 +1,9 @@
 //! What nodes say of themselves in the log.
 
-use vault_core::command::{Issued, ManagerPlace};
-use vault_core::feature::Level;
-use vault_core::node::{Confirmed, Described, Engine, Machine, Node, Role};
-use vault_core::time::Timestamp;
+use coffer_core::command::{Issued, ManagerPlace};
+use coffer_core::feature::Level;
+use coffer_core::node::{Confirmed, Described, Engine, Machine, Node, Role};
+use coffer_core::time::Timestamp;
 
 use super::{issued, labels, whole_node};
 

@@ -222,7 +222,7 @@ fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
 #[test]
 fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() {
     let mut world = newest(World::of(&[]));
-    let url = pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
+    let url = coffer_pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
     let client = Some(OidcClient {
         id: "coffer".into(),
         scopes: String::new(),

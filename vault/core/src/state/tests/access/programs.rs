@@ -1,6 +1,6 @@
 //! Issuers, JWTs and tokens: who gets in by them, for how long, and who may set them up.
 
-use pki::url::HttpsUrl;
+use coffer_pki::url::HttpsUrl;
 
 use super::logins::is_in;
 use super::*;

@@ -2,21 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coffer_core::filter::Pairs;
+use coffer_core::service::ServiceSpec;
+use coffer_core::task::TaskState;
+use coffer_proto::v1;
+use coffer_service_spec::{Service, docker, message};
 use futures_util::{TryStreamExt as _, stream};
-use proto::v1;
 use serde_json::{Value, json};
-use service_spec::{Service, docker, message};
-use vault_core::filter::Pairs;
-use vault_core::service::ServiceSpec;
-use vault_core::task::TaskState;
 
-use crate::Backend;
 use crate::answer::{self, Answer, ok};
 use crate::calls::{self, ask};
 use crate::networks::STACK;
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{nodes, reach, services, time};
+use crate::{Backend, nodes, reach, services, time};
 
 const FILTERS: &[&str] =
     &["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
@@ -301,8 +300,8 @@ pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use vault_core::name::ServiceName;
-    use vault_core::service::{RestartCondition, TaskSpec};
+    use coffer_core::name::ServiceName;
+    use coffer_core::service::{RestartCondition, TaskSpec};
 
     use super::*;
 

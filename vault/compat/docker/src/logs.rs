@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
+use coffer_proto::v1;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
-use proto::v1;
 use tokio_stream::StreamExt as _;
 
-use crate::Backend;
 use crate::answer::{self, Answer, plain};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{nodes, services, tasks, time};
+use crate::{Backend, nodes, services, tasks, time};
 
 /// Since which version streams have a type of their own.
 const MULTIPLEXED_SINCE: u32 = 42;

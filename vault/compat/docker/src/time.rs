@@ -1,6 +1,6 @@
 //! Times as Go writes and reads them.
 
-use vault_core::time::Timestamp;
+use coffer_core::time::Timestamp;
 
 use crate::refused::Refused;
 

@@ -1,14 +1,13 @@
 //! `/_ping`, `/version` and `/info`.
 
+use coffer_proto::v1;
 use hyper::Response;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, PRAGMA};
-use proto::v1;
 use serde_json::{Value, json};
 
-use crate::Backend;
 use crate::answer::{Answer, Body, ok, whole};
 use crate::version::Versions;
-use crate::{nodes, swarm};
+use crate::{Backend, nodes, swarm};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";

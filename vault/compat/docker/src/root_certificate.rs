@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use proto::v1;
+use coffer_proto::v1;
 use serde_json::{Value, json};
 
 use crate::Backend;
@@ -15,7 +15,7 @@ pub(crate) async fn of(backend: &Backend) -> Result<v1::RootStatusResponse, Refu
 }
 
 pub(crate) fn shown(root: &v1::RootStatusResponse) -> Value {
-    let issuer = pki::root::issuer(&root.certificate);
+    let issuer = coffer_pki::root::issuer(&root.certificate);
     let encoded = |bytes: Vec<u8>| STANDARD.encode(bytes);
     let (subject, key) =
         issuer.map(|issuer| (encoded(issuer.subject), encoded(issuer.key))).unwrap_or_default();

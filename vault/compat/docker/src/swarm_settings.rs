@@ -1,8 +1,8 @@
 //! The settings in a swarm's specification: those that are taken, and the others, which are refused by name.
 
-use proto::v1;
+use coffer_proto::v1;
+use coffer_service_spec::given::Given;
 use serde_json::{Value, json};
-use service_spec::given::Given;
 
 use crate::refused::Refused;
 
@@ -95,8 +95,8 @@ pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1:
 /// Of a swarm that was just founded.
 pub(crate) fn defaults() -> v1::SwarmSettings {
     v1::SwarmSettings {
-        task_history_limit: i64::try_from(vault_core::limits::TASK_HISTORY).ok(),
-        cert_expiry_secs: Some(pki::leaf::LIFETIME_DEFAULT_SECS),
+        task_history_limit: i64::try_from(coffer_core::limits::TASK_HISTORY).ok(),
+        cert_expiry_secs: Some(coffer_pki::leaf::LIFETIME_DEFAULT_SECS),
         labels: Some(v1::Labels::default()),
         force_rotate: Some(0),
     }

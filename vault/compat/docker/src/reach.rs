@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1;
-use vault_core::service::ACROSS_NODES;
+use coffer_core::service::ACROSS_NODES;
+use coffer_proto::v1;
 
 /// Says so in the error of each such task. `networks` has those of each service, by its ID.
 /// `engines` are the nodes that are stock engines: they have no such networks.

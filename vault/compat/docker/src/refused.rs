@@ -1,7 +1,7 @@
 //! What a client is told that gets nothing: the one place where gRPC's codes become HTTP's.
 
+use coffer_service_spec::given::GivenError;
 use hyper::StatusCode;
-use service_spec::given::GivenError;
 use tonic::{Code, Status};
 
 /// A status and a text, as `docker` shows it.

@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::filter::Pairs;
+use coffer_core::service::{Attachment, NETWORK_LABEL};
+use coffer_proto::v1;
+use coffer_service_spec::given::Given;
 use futures_util::TryStreamExt as _;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
-use proto::v1;
 use serde_json::{Value, json};
-use service_spec::given::Given;
-use vault_core::filter::Pairs;
-use vault_core::service::{Attachment, NETWORK_LABEL};
 
 use crate::answer::{Answer, created, done, ok};
 use crate::calls::{self, ask};

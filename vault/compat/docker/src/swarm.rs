@@ -1,20 +1,18 @@
 //! `/swarm`: founding, joining, leaving, and what holds for the whole cluster.
 
+use coffer_proto::v1;
+use coffer_service_spec::given::Given;
 use hyper::StatusCode;
-use proto::v1;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::Backend;
 use crate::answer::{Answer, done, ok};
 use crate::calls::{self, ask, ask_to_its_end};
 use crate::query::Query;
 use crate::refused::Refused;
 use crate::root_change::RootChange;
 use crate::swarm_settings::{self, refuse};
-use crate::time;
-use crate::{nodes, root_certificate};
-use service_spec::given::Given;
+use crate::{Backend, nodes, root_certificate, time};
 
 const PORT: &str = "2377";
 const STILL_JOINING: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";

@@ -1,7 +1,7 @@
 //! What stands behind the question mark.
 
+use coffer_core::filter::Pairs;
 use serde_json::Value;
-use vault_core::filter::Pairs;
 
 use crate::refused::Refused;
 

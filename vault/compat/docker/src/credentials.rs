@@ -3,10 +3,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
+use coffer_core::service::{Grant, REGISTRY_AUTH_OF};
+use coffer_proto::v1;
 use hyper::header::HeaderMap;
-use proto::v1;
 use serde_json::Value;
-use vault_core::service::{Grant, REGISTRY_AUTH_OF};
 
 use crate::Backend;
 use crate::calls::{self, ask};

@@ -3,22 +3,21 @@
 use std::future::ready;
 use std::sync::Arc;
 
+use coffer_core::service::{Word, name_for_unnamed};
+use coffer_proto::v1;
+use coffer_service_spec::Service;
+use coffer_service_spec::docker::{self, Read};
+use coffer_service_spec::given::Given;
+use coffer_service_spec::message::{self, MessageError};
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hyper::StatusCode;
-use proto::v1;
 use serde_json::{Value, json};
-use service_spec::Service;
-use service_spec::docker::{self, Read};
-use service_spec::given::Given;
-use service_spec::message::{self, MessageError};
-use vault_core::service::{Word, name_for_unnamed};
 
-use crate::Backend;
 use crate::answer::{self, Answer, created, done, ok};
 use crate::calls::{self, ask};
-use crate::credentials;
 use crate::query::Query;
 use crate::refused::Refused;
+use crate::{Backend, credentials};
 
 const PAGE: u32 = 1_000;
 const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];

@@ -3,14 +3,14 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use coffer_proto::v1::configs_client::ConfigsClient;
+use coffer_proto::v1::events_client::EventsClient;
+use coffer_proto::v1::nodes_client::NodesClient;
+use coffer_proto::v1::roots_client::RootsClient;
+use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::v1::swarm_client::SwarmClient;
 use hyper::http;
-use proto::v1::configs_client::ConfigsClient;
-use proto::v1::events_client::EventsClient;
-use proto::v1::nodes_client::NodesClient;
-use proto::v1::roots_client::RootsClient;
-use proto::v1::secrets_client::SecretsClient;
-use proto::v1::services_client::ServicesClient;
-use proto::v1::swarm_client::SwarmClient;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::{Response, Status};

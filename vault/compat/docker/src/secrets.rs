@@ -2,18 +2,17 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coffer_proto::v1;
+use coffer_service_spec::given::Given;
 use futures_util::{StreamExt as _, future, stream};
 use hyper::StatusCode;
-use proto::v1;
 use serde_json::{Value, json};
 
-use crate::Backend;
 use crate::answer::{self, Answer, created, done};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::time;
-use service_spec::given::Given;
+use crate::{Backend, time};
 
 /// Objects of one page. Thousands are listed in a few.
 const PAGE: u32 = 1_000;

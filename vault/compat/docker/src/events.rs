@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
+use coffer_core::filter::Pairs;
+use coffer_proto::v1;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Bytes, Frame, Incoming};
 use hyper::{Request, StatusCode};
-use proto::v1;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
-use vault_core::filter::Pairs;
 
 use crate::answer::{Answer, plain};
 use crate::calls::{self, ask};

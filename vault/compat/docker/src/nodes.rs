@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use coffer_proto::v1;
+use coffer_service_spec::given::Given;
 use hyper::StatusCode;
-use proto::v1;
 use serde_json::{Value, json};
 
-use crate::Backend;
 use crate::answer::{Answer, done, ok};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{root_certificate, time};
-use service_spec::given::Given;
+use crate::{Backend, root_certificate, time};
 
 const FILTERS: &[&str] = &["id", "name", "label", "node.label", "role", "membership"];
 
