@@ -43,7 +43,7 @@ settings = $(DESTDIR)/etc/default/coffer
 build:
 	cargo build --release --locked $(if $(TARGET),--target $(TARGET) \
 		--config 'target.$(TARGET).linker="$(subst -unknown,,$(TARGET))-gcc"')
-	$(if $(TARGET),cargo build --locked --no-default-features)
+	$(if $(TARGET),cargo build --locked)
 
 install:
 	@[ -x "$(PROGRAMS)/cofferd" ] || { echo "$(PROGRAMS) has no programs: run 'make' first" >&2; exit 1; }

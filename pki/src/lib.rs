@@ -17,6 +17,7 @@ mod authority;
 pub mod base36;
 mod certificate;
 pub mod client;
+mod credentials;
 pub mod crl;
 pub mod cross;
 pub mod csr;
@@ -40,6 +41,8 @@ pub mod ssh;
 pub mod token;
 pub mod url;
 pub mod validity;
+
+pub use credentials::Credentials;
 
 #[cfg(test)]
 mod tests;

@@ -46,7 +46,7 @@ struct Signer {
 }
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
-    let now = Duration::from_secs(coffer_daemon::os::clock::now().secs());
+    let now = Duration::from_secs(coffer_os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

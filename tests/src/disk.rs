@@ -12,7 +12,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-use coffer_daemon::storage::folder::{Folder, StoredFile};
+use coffer_storage::folder::{Folder, StoredFile};
 use rustix::io::Errno;
 
 /// How long a test waits for another thread before it fails.

@@ -55,5 +55,5 @@ pub fn step(node: &Node, seconds: i64) {
 pub fn now(node: &Node) -> f64 {
     let offset = fs::read_to_string(node.scratch().path(OFFSET)).unwrap_or_default();
     let offset: f64 = offset.trim().trim_end_matches('s').parse().unwrap_or_default();
-    f64::from(u32::try_from(coffer_daemon::os::clock::now().secs()).expect("before 2106")) + offset
+    f64::from(u32::try_from(coffer_os::clock::now().secs()).expect("before 2106")) + offset
 }

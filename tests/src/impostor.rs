@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use coffer_core::access::{Call, Who};
-use coffer_daemon::storage::diskkey::{self, DiskKey};
-use coffer_daemon::storage::identity;
-use coffer_daemon::storage::node::{self, Membership};
-use coffer_daemon::storage::peer::{self, PeerKey, PeerKeys};
-use coffer_daemon::tls::{Credentials, PEER_LINK, Tls, dial_lazily, dial_once};
+use coffer_pki::Credentials;
+use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::identity;
+use coffer_storage::node::{self, Membership};
+use coffer_storage::peer::{self, PeerKey, PeerKeys};
+use coffer_tls::{PEER_LINK, Tls, dial_lazily, dial_once};
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;

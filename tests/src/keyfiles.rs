@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use coffer_daemon::storage::diskkey::{self, DiskKey};
-use coffer_daemon::storage::keyring::{self, Keyring};
-use coffer_daemon::storage::node::{self, Membership};
+use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::keyring::{self, Keyring};
+use coffer_storage::node::{self, Membership};
 
 use crate::node::Node;
 

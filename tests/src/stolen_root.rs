@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use coffer_daemon::tls::Credentials;
+use coffer_pki::Credentials;
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::leaf::{LeafPlan, Role, issue_leaf};
 use coffer_pki::root::{RootPlan, issue_root};
@@ -21,10 +21,10 @@ pub struct StolenRoot {
 impl StolenRoot {
     /// Gives the cluster of a node a root whose key is known here.
     pub fn of(node: &Node) -> Self {
-        let random = coffer_daemon::os::entropy::source();
+        let random = coffer_os::entropy::source();
         let key = KeyDocument::generate(&random).expect("there is chance");
         let signing = SigningKey::parse(key.expose(), &random).expect("it was made here");
-        let now_secs = coffer_daemon::os::clock::now().secs();
+        let now_secs = coffer_os::clock::now().secs();
         let plan = RootPlan { cluster: "stolen", generation: 9, now_secs, serial: [7; 20] };
         let certificate = issue_root(&plan, &signing).expect("it is a root");
         let files = ["root.pem", "root.key"].map(|name| node.scratch().path(name));
@@ -45,7 +45,7 @@ impl StolenRoot {
 
     /// The same with so much of its time left.
     pub fn manager_for(&self, cluster: &str, node: &str, left_secs: u64) -> Credentials {
-        let random = coffer_daemon::os::entropy::source();
+        let random = coffer_os::entropy::source();
         let root = SigningKey::parse(self.key.expose(), &random).expect("it was made here");
         let own = KeyDocument::generate(&random).expect("there is chance");
         let public = SigningKey::parse(own.expose(), &random).expect("it is new").public_key();
@@ -53,7 +53,7 @@ impl StolenRoot {
             cluster,
             node,
             role: Role::Manager,
-            now_secs: coffer_daemon::os::clock::now().secs() + left_secs - LIFETIME_SECS,
+            now_secs: coffer_os::clock::now().secs() + left_secs - LIFETIME_SECS,
             lifetime_secs: LIFETIME_SECS,
             serial: [8; 20],
         };

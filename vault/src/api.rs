@@ -28,6 +28,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use coffer_docker::{Backend, Calls, Engine, Protect};
+use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
 use tokio::net::UnixListener;
@@ -39,7 +40,6 @@ use tonic::transport::server::Connected;
 use tower::{Layer, ServiceExt};
 
 use crate::node::Daemon;
-use crate::os::entropy;
 
 pub use node_port::serve_nodes;
 

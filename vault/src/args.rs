@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 use clap::{Parser, ValueEnum};
+use coffer_audit::Sink;
 use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
+use coffer_manager::client_certificates::ApiPort;
+use coffer_runner::NetworkPool;
 use rustls::pki_types::ServerName;
 
 use crate::api::remote::TlsFiles;
-use crate::audit::{self, Sink};
-use crate::manager::client_certificates::ApiPort;
 use crate::metrics;
-use crate::runner::NetworkPool;
 
 /// Where a Docker Engine serves if nothing else is said.
 pub(crate) const DOCKER_SOCKET: &str = "/run/docker.sock";
@@ -73,7 +73,7 @@ pub struct Args {
         long,
         env = "COFFERD_LISTEN_ADDR",
         value_name = "IP:PORT",
-        default_value_t = crate::os::address::DEFAULT_LISTEN
+        default_value_t = coffer_os::address::DEFAULT_LISTEN
     )]
     pub listen_addr: SocketAddr,
 
@@ -111,11 +111,11 @@ pub struct Args {
     pub log_segment_bytes: u64,
 
     /// How long audit records are kept, in days. Give every manager the same
-    #[arg(long, env = "COFFERD_AUDIT_KEEP_DAYS", value_name = "DAYS", default_value_t = audit::KEEP_DAYS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=36_500))]
+    #[arg(long, env = "COFFERD_AUDIT_KEEP_DAYS", value_name = "DAYS", default_value_t = coffer_audit::KEEP_DAYS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=36_500))]
     pub audit_keep_days: u64,
 
     /// Bytes that audit records of changes may take, from 16777216. Reads and logins may take as many, other calls a quarter
-    #[arg(long, env = "COFFERD_AUDIT_MAX_BYTES", value_name = "BYTES", default_value_t = audit::MAX_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(16_777_216..))]
+    #[arg(long, env = "COFFERD_AUDIT_MAX_BYTES", value_name = "BYTES", default_value_t = coffer_audit::MAX_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(16_777_216..))]
     pub audit_max_bytes: u64,
 
     /// Copy a manager's audit records to this file, as lines of JSON
@@ -209,10 +209,10 @@ impl Args {
 
 impl Args {
     /// What the audit keeps, and where copies go.
-    pub(crate) fn audit(&self) -> audit::Settings {
+    pub(crate) fn audit(&self) -> coffer_audit::Settings {
         let journal = self.audit_journal.then(|| Sink::Journal(JOURNAL_SOCKET.into()));
         let sinks = self.audit_file.clone().map(Sink::File).into_iter().chain(journal).collect();
-        audit::Settings {
+        coffer_audit::Settings {
             keep_secs: self.audit_keep_days * DAY_SECS,
             max_bytes: self.audit_max_bytes,
             sinks,

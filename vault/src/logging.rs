@@ -7,7 +7,6 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::{LogFormat, LogLevel};
-use crate::raft;
 
 /// Starts logging. To be called once.
 pub(crate) fn start(format: LogFormat, level: LogLevel) {
@@ -25,7 +24,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
     let below_raft = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
     let targets = Targets::new()
         .with_default(below)
-        .with_target(raft::LOG_TARGET, below_raft)
+        .with_target(coffer_raft::LOG_TARGET, below_raft)
         // A prefix: it matches `cofferd` and all of our crates.
         .with_target("coffer", level);
     let registry = tracing_subscriber::registry().with(targets);

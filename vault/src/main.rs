@@ -2,13 +2,8 @@
 
 use std::process::ExitCode;
 
-use coffer_daemon::recovery::backup::keygen;
-use coffer_daemon::runner;
+use coffer_manager::recovery::backup::keygen;
 use coffer_memory::WipingAllocator;
-
-// The C library's allocator serves half as many calls (docs/notes/performance.md).
-#[cfg(not(any(feature = "jemalloc", debug_assertions)))]
-compile_error!("a release needs jemalloc: build it without --no-default-features");
 
 #[global_allocator]
 static ALLOCATOR: WipingAllocator = WipingAllocator;
@@ -18,13 +13,13 @@ fn main() -> ExitCode {
     let first = std::env::args_os().nth(1);
     let is = |name: &&str| first.as_ref().is_some_and(|first| first == name);
     if is(&"launch") {
-        return runner::launch::main();
+        return coffer_runner::launch::main();
     }
     if is(&keygen::NAME) {
         return keygen::main();
     }
     // The process above a daemon.
-    if coffer_daemon::supervisor::NAMES.iter().any(is) {
+    if coffer_runner::supervisor::NAMES.iter().any(is) {
         return coffer_daemon::start::supervise();
     }
     coffer_memory::sys::keep_little_memory();

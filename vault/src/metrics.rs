@@ -10,14 +10,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use coffer_core::probe::{self, Serving as ServingFacts, Standing};
+use coffer_manager::Manager;
+use coffer_storage::watch::DiskState;
 use hyper::StatusCode;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::manager::Manager;
 use crate::node::{CallError, Daemon};
-use crate::storage::watch::DiskState;
 
 /// Readiness reads at one time while no leader is known: half of all answers. Further requests are told at once.
 const READS_WITHOUT_LEADER_MAX: usize = 8;

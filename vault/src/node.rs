@@ -17,55 +17,55 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_agent::log_broker::Broker;
+use coffer_agent::volumes::Volumes;
+use coffer_agent::worker::{Word, Worker};
+use coffer_agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat};
+use coffer_audit::secret_access;
 use coffer_core::cluster::Cluster;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
 use coffer_core::seal::Kind;
 use coffer_core::settings::SettingsChange;
 use coffer_core::time::Timestamp;
+use coffer_manager::client::audit::Relay;
+use coffer_manager::controllers::audit_heads::AuditHeads;
+use coffer_manager::controllers::backup_schedule::BackupSchedule;
+use coffer_manager::controllers::certificate_renewal::CertificateRenewal;
+use coffer_manager::controllers::clock_skew::ClockSkew;
+use coffer_manager::controllers::feature_level::{self, FeatureLevel};
+use coffer_manager::controllers::join_token_rotation::JoinTokenRotation;
+use coffer_manager::controllers::peer_key_rotation::PeerKeyRotation;
+use coffer_manager::controllers::raft_membership::RaftMembership;
+use coffer_manager::controllers::root_rotation::RootRotation;
+use coffer_manager::controllers::scheduler::Scheduler;
+use coffer_manager::controllers::secret_drivers::SecretDrivers;
+use coffer_manager::controllers::secret_rollout::SecretRollout;
+use coffer_manager::controllers::stored_certificates::StoredCertificates;
+use coffer_manager::controllers::{self, data_key_rotation, manager_address};
+use coffer_manager::meters::Meters;
+use coffer_manager::recovery::restore::RestoreError;
+use coffer_manager::{
+    FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError, disk_lock,
+    node_sessions,
+};
+use coffer_os::address::AddressError;
+use coffer_os::completion::Completions;
+use coffer_os::pace::Paces;
+use coffer_os::poll_limiter::PollLimiter;
+use coffer_os::side_runtime::{NICE, SideRuntime};
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
+use coffer_raft::View;
+use coffer_runner::supervisor::FILES;
+use coffer_runner::supervisor::client::SupervisorClient;
+use coffer_runner::{Confiner, Engine, NetworkPool, watch_silence};
+use coffer_storage::diskkey::DiskKeyError;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use crate::agent::log_broker::Broker;
-use crate::agent::volumes::Volumes;
-use crate::agent::worker::{Word, Worker};
-use crate::agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat};
-use crate::audit::secret_access;
-use crate::client::audit::Relay;
-use crate::controllers::audit_heads::AuditHeads;
-use crate::controllers::backup_schedule::BackupSchedule;
-use crate::controllers::certificate_renewal::CertificateRenewal;
-use crate::controllers::clock_skew::ClockSkew;
-use crate::controllers::feature_level::{self, FeatureLevel};
-use crate::controllers::join_token_rotation::JoinTokenRotation;
-use crate::controllers::peer_key_rotation::PeerKeyRotation;
-use crate::controllers::raft_membership::RaftMembership;
-use crate::controllers::root_rotation::RootRotation;
-use crate::controllers::scheduler::Scheduler;
-use crate::controllers::secret_drivers::SecretDrivers;
-use crate::controllers::secret_rollout::SecretRollout;
-use crate::controllers::stored_certificates::StoredCertificates;
-use crate::controllers::{self, data_key_rotation, manager_address};
-use crate::manager::meters::Meters;
-use crate::manager::{
-    self, FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError, disk_lock,
-    node_sessions,
-};
-use crate::os::address::AddressError;
-use crate::os::completion::Completions;
-use crate::os::pace::Paces;
-use crate::os::poll_limiter::PollLimiter;
-use crate::os::side_runtime::{NICE, SideRuntime};
-use crate::raft::View;
-use crate::recovery::restore::RestoreError;
-use crate::runner::{Confiner, Engine, NetworkPool, watch_silence};
-use crate::storage::diskkey::DiskKeyError;
-use crate::supervisor::FILES;
-use crate::supervisor::client::SupervisorClient;
 use join::{JoinError, Joined, Joining};
 use port::{Addresses, NodePort, ServeNodes};
 use tasks::Tasks;
@@ -128,7 +128,7 @@ pub enum CallError {
     )]
     Worker,
     #[error(transparent)]
-    Manager(#[from] manager::CallError),
+    Manager(#[from] coffer_manager::CallError),
     #[error(transparent)]
     Role(#[from] RoleError),
     #[error("a value of the cluster does not open: {0}")]
@@ -169,7 +169,7 @@ pub struct Founded {
     pub node_id: NodeId,
     pub tokens: Tokens,
     /// The first unlock key, if autolock is on.
-    pub unlock_key: Option<manager::Locked>,
+    pub unlock_key: Option<coffer_manager::Locked>,
 }
 
 /// Where this node stands in the cluster.
@@ -436,16 +436,20 @@ impl Daemon {
         let _alone = self.founding.lock().await;
         self.refuse_second()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let founding = Founding { hostname: crate::os::hostname(), addr, autolock, settings };
+        let founding = Founding { hostname: coffer_os::hostname(), addr, autolock, settings };
         let manager = Arc::new(
-            manager::init_cluster(&self.config.state_dir, founding, self.config.limits.clone())
-                .await?,
+            coffer_manager::init_cluster(
+                &self.config.state_dir,
+                founding,
+                self.config.limits.clone(),
+            )
+            .await?,
         );
         let node_id = manager.node_id();
         tracing::info!(node = %node_id, "cluster founded");
         self.start_manager(Arc::clone(&manager), port).await;
         feature_level::risen(&manager).await;
-        let unlock_key = manager.unlock_keys(crate::raft::Freshness::Newest).await?.active;
+        let unlock_key = manager.unlock_keys(coffer_raft::Freshness::Newest).await?.active;
         Ok(Founded { node_id, tokens: self.join_tokens().await?, unlock_key })
     }
 

@@ -1,18 +1,7 @@
 //! Which bug this process has been given, if it is one with bugs: `COFFER_PLANTED` names it. With
 //! `COFFER_PLANTED_LEVEL` it is a program of a later version instead. Compiled with debug assertions alone.
 
-use std::sync::OnceLock;
-
 use coffer_core::planted::{Bug, know, plant};
-
-/// A field that no version knows yet. With `COFFER_PLANTED_FIELD` it is behind each message to other processes of this
-/// node.
-pub(crate) fn later_field() -> &'static [u8] {
-    static FIELD: OnceLock<&[u8]> = OnceLock::new();
-    let is_later = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
-    // Number 1,000, and 1 in it.
-    FIELD.get_or_init(|| if is_later() { &[0xc0, 0x3e, 1] } else { &[] })
-}
 
 /// Reads the name, once, before anything else happens.
 ///

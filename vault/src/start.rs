@@ -10,30 +10,31 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use coffer_agent::volumes::{Directories, Volumes, credentials};
+use coffer_agent::{Delivery, HeldError, Inherited, Means, pulse};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::agent::volumes::{Directories, Volumes, credentials};
-use crate::agent::{self, Delivery, HeldError, Inherited, Means, pulse};
 use crate::api;
 use crate::api::remote::{Remote, RemoteError};
 pub use crate::api::serve_nodes;
+use coffer_audit::secret_access::{self, OpenLog};
+use coffer_manager::{Limits, ManagerError};
+use coffer_os::disk_space::Space;
+use coffer_os::error_chain::chain;
+use coffer_os::oom;
+use coffer_os::rootless::{self, RootlessError};
+use coffer_os::state_dir::{HomeError, RunDir, StateDir};
+use coffer_os::systemd::{self, READY, STOPPING};
+use coffer_runner::supervisor::client::SupervisorClient;
+use coffer_runner::{Confiner, Engine, supervisor};
+use coffer_storage::log;
+
 use crate::args::{Args, DOCKER_SOCKET, DeliveryWay, Runner};
-use crate::audit::secret_access::{self, OpenLog};
-use crate::manager::{self, Limits, ManagerError};
 use crate::node::{Config, Daemon, Inheritance};
-use crate::os::disk_space::Space;
-use crate::os::error_chain::chain;
-use crate::os::oom;
-use crate::os::rootless::{self, RootlessError};
-use crate::os::state_dir::{HomeError, RunDir, StateDir};
-use crate::os::systemd::{self, READY, STOPPING};
-use crate::runner::{Confiner, Engine};
-use crate::storage::log;
-use crate::supervisor::client::SupervisorClient;
-use crate::{logging, metrics, supervisor};
+use crate::{logging, metrics};
 
 /// A command line that does not parse. Docker's code.
 const EXIT_USAGE: u8 = 125;
@@ -168,7 +169,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let means = Means::new(opens.clone(), supervisor.clone());
     credentials::refuse_left(&mut kept, &supervisor);
     // Before everything else: somebody may be reading.
-    let Inherited { shared, tasks } = agent::inherit(kept, &means)?;
+    let Inherited { shared, tasks } = coffer_agent::inherit(kept, &means)?;
     let systemd = std::env::var_os("NOTIFY_SOCKET");
     // What tasks must not see is named by absolute paths, wherever this process stands.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
@@ -179,7 +180,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         return Err(StartError::RootlessEngine);
     }
     let run_dir = RunDir::take(&args.run_dir, is_rootless)?;
-    manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
+    coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
     let delivery = match shared {
         Some(shared) => Delivery::of(shared, means),
         None => start_delivery(args.delivery, means)?,

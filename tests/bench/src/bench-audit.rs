@@ -12,9 +12,9 @@ use bench::figures::{Table, median};
 use clap::Parser;
 use rustix::process::Signal;
 use serde_json::json;
-use coffer_daemon::audit::{Record, Settings};
-use coffer_daemon::manager::Files;
-use coffer_daemon::storage::log::LogKey;
+use coffer_audit::{Record, Settings};
+use coffer_manager::Files;
+use coffer_storage::log::LogKey;
 use coffer_core::access::Call;
 use coffer_core::attribution::Attribution;
 use coffer_core::command::Actor;
@@ -122,12 +122,12 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
     let files = Files::read(&state_dir.join("cluster"), None)?;
     let node = Some(files.membership.node);
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
-    let audit = coffer_daemon::manager::audit::open(
+    let audit = coffer_manager::audit::open(
         &files.folder,
         &key,
         Settings { max_bytes: AUDIT_MAX_BYTES, ..Settings::default() },
     )?;
-    let start = Timestamp::from_nanos(coffer_daemon::os::clock::now().nanos() - SPAN_NS);
+    let start = Timestamp::from_nanos(coffer_os::clock::now().nanos() - SPAN_NS);
     let record = |number: u64| {
         let drawn = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let drawn = (drawn ^ drawn >> 31).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 16;

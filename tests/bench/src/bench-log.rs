@@ -13,10 +13,10 @@ use bench::machine::Meter;
 use clap::Parser;
 use serde_json::json;
 use tokio::runtime::Runtime;
-use coffer_daemon::os::entropy;
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::folder::RealFolder;
-use coffer_daemon::storage::log::{self, LogKey, LogWriter, Position, Record, Submission};
+use coffer_os::entropy;
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::RealFolder;
+use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission};
 
 /// Bytes of the bare loop's file; it goes round.
 const BARE_BYTES: u64 = 64 << 20;

@@ -11,11 +11,6 @@ use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target};
 use coffer_core::template::{Asked, Effort, Subject, Template};
 use coffer_core::time::Timestamp;
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::keyring::Keyring;
-use coffer_daemon::storage::log::{self, LogKey, Options};
-use coffer_daemon::storage::node::Membership;
-use coffer_daemon::storage::snapshot::read_records;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::csr::{self, CSR_BYTES_MAX};
 use coffer_pki::external::{self, Wanted};
@@ -29,6 +24,11 @@ use coffer_pki::validity::Validity;
 use coffer_proto::swarmkit::{
     GetRootCaCertificateRequest, IssueNodeCertificateRequest, NodeCertificateStatusRequest,
 };
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::keyring::Keyring;
+use coffer_storage::log::{self, LogKey, Options};
+use coffer_storage::node::Membership;
+use coffer_storage::snapshot::read_records;
 use coffer_tests::disk::{FaultyDisk, Image};
 use prost::Message;
 
@@ -65,7 +65,7 @@ const OPTIONS: Options =
 
 /// A record of the audit, and a checkpoint: without the key nobody makes one.
 pub fn audit(data: &[u8]) {
-    if let Some(record) = coffer_daemon::audit::Record::decode(1, data) {
+    if let Some(record) = coffer_audit::Record::decode(1, data) {
         assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
     }
     let (line, key) =
@@ -208,7 +208,7 @@ pub fn root(data: &[u8]) {
     let current_pem = include_str!("../../../pki/vectors/root-openssl-2.pem");
     let wanted =
         Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
-    if import(&wanted, &coffer_daemon::os::entropy::source()).is_ok() {
+    if import(&wanted, &coffer_os::entropy::source()).is_ok() {
         assert_eq!(pem_to_der(text).map(|all| all.len()), Ok(1));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_daemon::runner::{LaunchError, LaunchSpec, SecretVariable, StopError, TaskExit, launch};
+use coffer_runner::{LaunchError, LaunchSpec, SecretVariable, StopError, TaskExit, launch};
 
 use crate::fixture::{Case, DYNAMIC, ROOT, SECRET, said, seen, shell, spec, start};
 use crate::look::{children, lives, until};

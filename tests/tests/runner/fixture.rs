@@ -7,9 +7,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coffer_daemon::runner::{
-    LaunchError, LaunchSpec, RunningTask, TaskExit, TaskOutput, TaskUser, launch,
-};
+use coffer_runner::{LaunchError, LaunchSpec, RunningTask, TaskExit, TaskOutput, TaskUser, launch};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags};
@@ -97,7 +95,7 @@ pub(crate) fn spec(user: TaskUser, command: &[&str]) -> LaunchSpec {
         hide: Vec::new(),
         test: Vec::new(),
         variables: Vec::new(),
-        confinement: coffer_daemon::runner::Confinement::default(),
+        confinement: coffer_runner::Confinement::default(),
     }
 }
 

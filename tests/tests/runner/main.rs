@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let first = arguments.first().map(String::as_str);
     match first {
-        Some("launch") => coffer_daemon::runner::launch::main(),
+        Some("launch") => coffer_runner::launch::main(),
         Some("daemon-to-kill") => fixture::daemon_to_kill(&arguments[1]),
         Some("inside-user-namespace") => run(&[rootless::CASES], ""),
         Some("attack") => fixture::attack(&arguments[1..]),

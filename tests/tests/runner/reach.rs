@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::Command;
 
-use coffer_daemon::runner::{LaunchSpec, TaskExit, launch};
+use coffer_runner::{LaunchSpec, TaskExit, launch};
 use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;

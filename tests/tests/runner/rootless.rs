@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coffer_daemon::runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
+use coffer_runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
 
 use crate::cases::cases;
 use crate::fixture::{

@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use coffer_daemon::runner::{LaunchError, LaunchSpec, Probed, StopError, TaskExit, launch};
+use coffer_runner::{LaunchError, LaunchSpec, Probed, StopError, TaskExit, launch};
 use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
@@ -53,9 +53,7 @@ async fn grandchildren_end_with_the_command() {
     assert!(processes_with(&mark).is_empty());
 }
 
-async fn ready(
-    script: &str,
-) -> (coffer_daemon::runner::RunningTask, coffer_daemon::runner::TaskOutput) {
+async fn ready(script: &str) -> (coffer_runner::RunningTask, coffer_runner::TaskOutput) {
     let mut task = start(&shell(DYNAMIC, script)).await.unwrap();
     let mut output = task.take_output().unwrap();
     let mut line = [0; 6];

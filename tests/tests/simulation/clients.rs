@@ -9,7 +9,7 @@ use coffer_core::name::SecretName;
 use coffer_core::request::RequestId;
 use coffer_core::seal::Plaintext;
 use coffer_core::versioned::{Class, VersionLimit};
-use coffer_daemon::manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
+use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
 
 use crate::history::{Answer, Call, What};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
 use coffer_core::settings::SettingsChange;
-use coffer_daemon::manager::{Locked, RequestContext, RootWanted};
 use coffer_daemon::node::port::Addresses;
 use coffer_daemon::node::{Daemon, NodeChange};
+use coffer_manager::{Locked, RequestContext, RootWanted};
 
 use crate::clients;
 use crate::node::chain;

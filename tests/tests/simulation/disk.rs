@@ -5,10 +5,10 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use coffer_daemon::manager::CLUSTER;
-use coffer_daemon::os::state_dir::HomeError;
-use coffer_daemon::storage::folder::{Folder, StoredFile};
-use coffer_daemon::storage::home::Home;
+use coffer_manager::CLUSTER;
+use coffer_os::state_dir::HomeError;
+use coffer_storage::folder::{Folder, StoredFile};
+use coffer_storage::home::Home;
 use coffer_tests::disk::FaultyDisk;
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;

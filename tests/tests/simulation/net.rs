@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use coffer_daemon::os::simulation::{Later, Listener, Simulation, Stream};
+use coffer_os::simulation::{Later, Listener, Simulation, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coffer_daemon::agent::Delivery;
-use coffer_daemon::manager::{Limits, remove_draft};
+use coffer_agent::Delivery;
 use coffer_daemon::node::{Config, Daemon, Inheritance, UnlockError};
-use coffer_daemon::os::disk_space::Space;
-use coffer_daemon::storage::log;
+use coffer_manager::{Limits, remove_draft};
+use coffer_os::disk_space::Space;
+use coffer_storage::log;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -88,14 +88,14 @@ fn config(node: usize) -> Config {
         space: Space::watch(PathBuf::from("/")).expect("the root directory exists"),
         log,
         meters: Arc::default(),
-        audit: coffer_daemon::audit::Settings::default(),
+        audit: coffer_audit::Settings::default(),
     };
     let addr = stage().addr(node);
     Config {
         task_data_bytes: 1 << 30,
         starts_tasks: true,
-        confiner: coffer_daemon::runner::Confiner::default(),
-        network_pool: coffer_daemon::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
+        confiner: coffer_runner::Confiner::default(),
+        network_pool: coffer_runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: PathBuf::from("/nowhere"),
         run_dir: PathBuf::from("/nowhere"),
         listen: ([0, 0, 0, 0], addr.port()).into(),

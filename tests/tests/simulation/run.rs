@@ -244,8 +244,8 @@ pub fn run(seed: u64) -> Ended {
     stage().set_count(NODES_MAX.min(managers + 2));
     let is_told = std::env::var_os("COFFER_SIM_TELL").is_some();
     tracing::subscriber::set_global_default(Watcher { is_told }).expect("nobody else listens");
-    coffer_daemon::os::simulation::simulate(Box::new(Simulated));
-    coffer_daemon::storage::home::simulate(disk::home);
+    coffer_os::simulation::simulate(Box::new(Simulated));
+    coffer_storage::home::simulate(disk::home);
     report_panics();
     let mut world = World::new(seed);
     live_through(&mut world, managers);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use coffer_core::node::{Node, NodeStatus, Role};
 use coffer_core::state::State;
 use coffer_daemon::node::Daemon;
-use coffer_daemon::raft::Standing;
 use coffer_pki::leaf;
+use coffer_raft::Standing;
 
 use crate::commands::{Shell, label};
 use crate::run::World;

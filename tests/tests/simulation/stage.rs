@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, AtomicUsize
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use coffer_core::id::NodeId;
-use coffer_daemon::manager::Manager;
 use coffer_daemon::node::Daemon;
+use coffer_manager::Manager;
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 

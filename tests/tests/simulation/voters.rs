@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_daemon::raft::{MemberStatus, Standing};
+use coffer_raft::{MemberStatus, Standing};
 
 use crate::stage::{NODES_MAX, lock, stage};
 

@@ -9,9 +9,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use coffer_core::versioned::{Class, Versioned};
-use coffer_daemon::manager::{Limits, Manager};
-use coffer_daemon::os::disk_space::Space;
-use coffer_daemon::storage::log;
+use coffer_manager::{Limits, Manager};
+use coffer_os::disk_space::Space;
+use coffer_storage::log;
 use coffer_tests::golden::{self, LENGTHS, copy};
 use coffer_tests::{Node, Scratch};
 
@@ -72,7 +72,7 @@ fn a_state_directory_of_format_1_is_read_whole() {
             space,
             log,
             meters: Arc::default(),
-            audit: coffer_daemon::audit::Settings::default(),
+            audit: coffer_audit::Settings::default(),
         };
         let manager = Manager::open(state_dir.folder(), limits).await.unwrap().unwrap();
         manager.consensus().lead().await.unwrap();

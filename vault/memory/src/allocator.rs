@@ -3,14 +3,9 @@
 //!
 //! It catches the copies that libraries make (transport buffers, decoded messages), which no type of
 //! ours can wipe. It does not lock pages.
-//!
-//! Without the feature `jemalloc` the system's allocator stands in for it, and all else is the same.
 
-#[cfg(not(feature = "jemalloc"))]
-use std::alloc::System as Jemalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
 
-#[cfg(feature = "jemalloc")]
 use tikv_jemallocator::Jemalloc;
 
 /// Wipes each block when it is freed or moved.
@@ -51,7 +46,6 @@ const SYSTEM_ALIGNMENT: usize = 16;
 /// How jemalloc is to keep memory: few heaps, so that little lies idle in each of them; what was freed is used
 /// again for a tenth of a second, and then given back to the kernel. It reads this by its name, before `main`.
 // SAFETY: nothing else has this name, by which jemalloc declares a pointer to a text that ends with a zero.
-#[cfg(feature = "jemalloc")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static SETTINGS: Option<&'static libc::c_char> =
     // SAFETY: the text lives as long as the program.
@@ -232,7 +226,6 @@ mod tests {
         assert!(block.iter().all(|byte| *byte == 0));
     }
 
-    #[cfg(feature = "jemalloc")]
     #[test]
     fn jemalloc_read_its_settings() {
         let mut heaps: libc::c_uint = 0;

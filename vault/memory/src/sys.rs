@@ -187,7 +187,6 @@ pub fn new_session_keyring() -> io::Result<()> {
 
 /// Gives memory that was freed back to the kernel: after a start or a snapshot much was in use for a moment.
 pub fn release_free_memory() {
-    #[cfg(feature = "jemalloc")]
     // SAFETY: this name takes and gives no value; what is in use stays as it is. The answer is of no use: the
     // pages go a moment later all the same.
     unsafe {
@@ -202,7 +201,6 @@ pub fn release_free_memory() {
 }
 
 /// What jemalloc calls it, for all of its heaps at once.
-#[cfg(feature = "jemalloc")]
 const PURGE_ALL: &std::ffi::CStr = c"arena.4096.purge";
 
 /// How the C library's allocator, which keeps the sealed values, is to keep memory: few heaps, so that little

@@ -10,6 +10,8 @@ use coffer_core::access::{
 use coffer_core::command::Actor;
 use coffer_core::places::LimitKey;
 use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_raft::{Freshness, View};
 use futures_util::{Stream, StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Status};
@@ -17,9 +19,7 @@ use tonic::{Request, Status};
 use super::convert::request_context;
 use super::errors::OrStatus as _;
 use super::read_consistency;
-use crate::manager::Manager;
 use crate::node::Daemon;
-use crate::raft::{Freshness, View};
 
 /// What answers without a majority waits so long for the newest rights, and then takes this manager's own.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(1);

@@ -6,12 +6,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use coffer_audit::{Called, Record};
 use coffer_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
 use coffer_core::attribution::{Attribution, Note};
 use coffer_core::command::Actor;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use coffer_core::places::LimitKey;
+use coffer_os::clock;
+use coffer_raft::{Freshness, one_call};
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -24,10 +27,7 @@ use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, Quotas, Reservation, Terms};
 use super::{errors, read_consistency};
-use crate::audit::{Called, Record};
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::raft::{Freshness, one_call};
 
 /// The longest JWT, and what comes with it. A signature by the longest SSH key is shorter.
 const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);

@@ -16,8 +16,11 @@ use coffer_core::places::LimitKey;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_os::clock;
 use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
+use coffer_tls::peer::Proven;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -25,10 +28,7 @@ use tower::{Layer, Service};
 
 use super::errors;
 use super::quota::{self, Quotas, Terms};
-use crate::manager::Manager;
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::tls::peer::Proven;
 
 /// Puts the gate before services.
 #[derive(Clone)]

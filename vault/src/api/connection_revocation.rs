@@ -12,7 +12,12 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::STRANGER_STAYS_MAX;
 use coffer_core::node::KeyPin;
 use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_manager::own_certificate::in_use;
+use coffer_os::clock;
+use coffer_os::throttle::Throttle;
 use coffer_pki::identity::Claim;
+use coffer_tls::peer::Proven;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -21,11 +26,6 @@ use super::arrivals::Arrivals;
 use super::authorize_node::caller;
 use super::cluster::forged_certificates::Suspects;
 use super::connection_end::End;
-use crate::manager::Manager;
-use crate::manager::own_certificate::in_use;
-use crate::os::clock;
-use crate::os::throttle::Throttle;
-use crate::tls::peer::Proven;
 
 /// How often is looked for certificates that ended, even if nothing changes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coffer_audit::Audited;
 use coffer_core::access::{Caller, Kind, Rights, Verb};
 use coffer_core::command::Actor;
 use coffer_core::id::ObjectId;
@@ -18,15 +19,14 @@ use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_core::versioned::{Class, Version, VersionLabel, Versioned};
 use coffer_core::volume::HolderKind;
+use coffer_manager::{Manager, RequestContext};
 use coffer_proto::v1;
+use coffer_raft::Standing;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
 
 use super::request_error::RequestError;
-use crate::audit::Audited;
-use crate::manager::{Manager, RequestContext};
-use crate::raft::Standing;
 
 /// A task's command as it is listed. Ten thousand tasks then fit one answer.
 const COMMAND_SHOWN_BYTES: usize = 100;

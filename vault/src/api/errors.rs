@@ -1,38 +1,23 @@
-//! Failures as gRPC statuses: the one place where they are translated.
+//! The daemon's errors as gRPC statuses. Those of a manager are in `coffer_manager::status`.
 
-use coffer_core::command::{ObjectKind, Refusal};
+use coffer_core::command::Refusal;
+use coffer_manager::recovery::backup::{OpenError, SaveError};
+use coffer_manager::recovery::restore::RestoreError;
+pub(super) use coffer_manager::status::{of_manager_call, of_refusal};
+use coffer_manager::{FoundError, LockingError};
+use coffer_os::error_chain::chain;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::request_error::RequestError;
-use crate::audit::code_of;
-use crate::manager::{
-    self, AccessError, FoundError, JwtLoginError, LockingError, SetIssuerError, ValueError,
-};
 use crate::node::join::JoinError;
 use crate::node::{CallError, ForceError, InitError, LeaveError, UnlockError};
-use crate::os::error_chain::chain;
-use crate::raft::ProposeError;
-use crate::recovery::backup::{OpenError, SaveError};
-use crate::recovery::restore::RestoreError;
 
 /// Neither side need be the older one.
 pub(super) fn no_such_call() -> Status {
     Status::unimplemented(
         "this cofferd has no such call, for it is of another version than its caller: use the coffer that came with it",
     )
-}
-
-pub(super) fn of_refusal(refusal: &Refusal) -> Status {
-    let code = code_of(refusal);
-    let text = match refusal {
-        // Swarm's text for services differs from the one for secrets.
-        Refusal::NameTaken { kind: ObjectKind::Service, .. } => {
-            format!("name conflicts with an existing object: {refusal}")
-        }
-        _ => refusal.to_string(),
-    };
-    Status::new(code, text)
 }
 
 /// So that a call gives a refusal back by `?`.
@@ -43,41 +28,6 @@ pub(super) trait OrStatus<T> {
 impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
     fn or_status(self) -> Result<T, Status> {
         self.map_err(|refusal| of_refusal(&refusal.into()))
-    }
-}
-
-fn of_propose(error: &ProposeError) -> Status {
-    let code = match error {
-        ProposeError::NoLeader
-        | ProposeError::Busy
-        | ProposeError::Stopped
-        | ProposeError::DiskHangs { .. }
-        | ProposeError::Behind { .. } => Code::Unavailable,
-        ProposeError::Unknown => Code::DeadlineExceeded,
-    };
-    Status::new(code, error.to_string())
-}
-
-pub(super) fn of_manager_call(error: &manager::CallError) -> Status {
-    match error {
-        manager::CallError::Refused(refusal) => of_refusal(refusal),
-        manager::CallError::Propose(error) => of_propose(error),
-        manager::CallError::NoRoom(_) | manager::CallError::DiskFull { .. } => {
-            Status::new(Code::ResourceExhausted, error.to_string())
-        }
-        manager::CallError::Level(error) => {
-            Status::new(Code::FailedPrecondition, error.to_string())
-        }
-        manager::CallError::VolumeInUse(error) => {
-            Status::new(Code::FailedPrecondition, error.to_string())
-        }
-        manager::CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        manager::CallError::Template(error) => {
-            Status::new(Code::InvalidArgument, error.to_string())
-        }
-        manager::CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        manager::CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),
-        manager::CallError::Keys(error) => Status::new(Code::Internal, chain(error)),
     }
 }
 
@@ -202,53 +152,6 @@ fn of_join(error: &JoinError) -> Status {
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
         of_call(&error)
-    }
-}
-
-impl From<manager::CallError> for Status {
-    fn from(error: manager::CallError) -> Self {
-        of_manager_call(&error)
-    }
-}
-
-impl From<JwtLoginError> for Status {
-    fn from(error: JwtLoginError) -> Self {
-        match error {
-            JwtLoginError::Call(error) => error.into(),
-            JwtLoginError::Jwt(_) | JwtLoginError::UnknownIssuer(_) => {
-                Self::permission_denied(error.to_string())
-            }
-            JwtLoginError::NoKeys(_) => Self::unavailable(error.to_string()),
-        }
-    }
-}
-
-impl From<SetIssuerError> for Status {
-    fn from(error: SetIssuerError) -> Self {
-        match error {
-            SetIssuerError::Call(error) => error.into(),
-            SetIssuerError::Fetch(_) => Self::failed_precondition(format!(
-                "{}. Check --url and --ca; if the managers cannot reach it, give its keys with --keys FILE",
-                chain(&error)
-            )),
-        }
-    }
-}
-
-impl From<AccessError> for Status {
-    fn from(error: AccessError) -> Self {
-        match error {
-            AccessError::Call(error) => error.into(),
-            AccessError::Value(_) | AccessError::Key(_) | AccessError::Issue(_) => {
-                Self::internal(chain(&error))
-            }
-        }
-    }
-}
-
-impl From<ValueError> for Status {
-    fn from(error: ValueError) -> Self {
-        of_call(&error.into())
     }
 }
 

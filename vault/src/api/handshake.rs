@@ -9,7 +9,12 @@ use std::time::Duration;
 use coffer_core::addresses::{Rank, Route, is_a_nodes};
 use coffer_core::limits::HANDSHAKE_MS_MAX;
 use coffer_core::places::LimitKey;
+use coffer_os::clock;
+use coffer_os::poll_limiter::PollLimiter;
+use coffer_os::simulation::Wire;
 use coffer_pki::identity::Claim;
+use coffer_tls::peer::Proven;
+use coffer_tls::{ALPN_RETURN, PEER_LINK, Tls, proven_key};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
@@ -23,11 +28,6 @@ use super::connection_revocation::Open;
 use super::connection_slots::ConnectionSlot;
 use super::node_connection::Connection;
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::os::poll_limiter::PollLimiter;
-use crate::os::simulation::Wire;
-use crate::tls::peer::Proven;
-use crate::tls::{ALPN_RETURN, PEER_LINK, Tls, proven_key};
 
 /// How often the log says of one address that somebody was not let in, and of how many within that time.
 const TOLD_EVERY: Duration = Duration::from_mins(1);

@@ -12,8 +12,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use coffer_core::places::{LimitKey, Share};
+use coffer_os::{counted_as, login_user};
 use coffer_pki::client::Holder;
 use coffer_pki::public::KeyDigest;
+use coffer_tls::cork::Corked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
@@ -23,8 +25,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
-use crate::os::{counted_as, login_user};
-use crate::tls::cork::Corked;
 
 /// Connections at one time, far above what people and scripts of one host open. One more, and the user with the most loses the
 /// oldest.
@@ -353,12 +353,11 @@ mod tests {
     use futures_util::future::poll_immediate;
 
     use super::*;
-    use crate::testing;
 
     // Case 53.
     #[tokio::test]
     async fn a_connection_that_lost_its_place_counts_until_it_is_closed() {
-        let folder = testing::folder();
+        let folder = coffer_testkit::folder();
         let path = folder.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
         let places = ConnectionSlots::new(Share { total: 1, each: 1 });

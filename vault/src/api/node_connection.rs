@@ -6,6 +6,8 @@ use std::task::{Context, Poll, ready};
 
 use coffer_core::addresses::Rank;
 use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX};
+use coffer_tls::cork::Corked;
+use coffer_tls::peer::Proven;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
@@ -14,8 +16,6 @@ use tonic::transport::server::Connected;
 use super::cluster::leader_proxy::Kept;
 use super::connection_end::End;
 use super::connection_slots::ConnectionSlot;
-use crate::tls::cork::Corked;
-use crate::tls::peer::Proven;
 
 /// One connection.
 pub(super) struct Connection {

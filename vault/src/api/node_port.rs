@@ -9,6 +9,8 @@ use coffer_core::limits::{
     MANAGER_HANDSHAKES_MAX, NODE_HANDSHAKES_MAX, PEER_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     STRANGER_HANDSHAKES_MAX, STRANGER_MESSAGE_BYTES_MAX,
 };
+use coffer_manager::Manager;
+use coffer_os::simulation::Port;
 use coffer_proto::swarmkit::ca_server::CaServer;
 use coffer_proto::swarmkit::dispatcher_server::DispatcherServer;
 use coffer_proto::swarmkit::log_broker_server::LogBrokerServer;
@@ -17,6 +19,8 @@ use coffer_proto::v1::audit_relay_server::AuditRelayServer;
 use coffer_proto::v1::managers_server::ManagersServer;
 use coffer_proto::v1::peers_server::PeersServer;
 use coffer_proto::v1::raft_server::RaftServer;
+use coffer_raft::Door;
+use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,12 +33,8 @@ use super::handshake::{Greeter, Told, Waiting};
 use super::listener::{CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use super::node_connection::Connection;
 use super::strangers;
-use crate::manager::Manager;
 use crate::node::Daemon;
 use crate::node::port::NodePort;
-use crate::os::simulation::Port;
-use crate::raft::Door;
-use crate::tls::Tls;
 
 /// Connections on their way through the handshake, those among them that lost their place and are not gone yet. More wait.
 const GREETED_MAX: usize =

@@ -8,6 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
 use coffer_core::places::LimitKey;
+use coffer_os::pace::Pace;
+use coffer_os::per_key::PerKey;
 use hyper::body::{Body as _, Frame};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,9 +18,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::Response;
-
-use crate::os::pace::Pace;
-use crate::os::per_key::PerKey;
 
 /// gRPC's head of a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;

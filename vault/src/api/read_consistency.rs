@@ -2,10 +2,9 @@
 //! acts on it.
 
 use coffer_core::access::Call;
+use coffer_raft::Freshness;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Request, Status};
-
-use crate::raft::Freshness;
 
 /// Its value is `stale`, or an index of the log that the answer has to reflect.
 const HEADER: &str = "coffer-read";

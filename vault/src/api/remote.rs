@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::places::{LimitKey, Share};
+use coffer_manager::client_certificates::ApiPort;
+use coffer_os::clock;
+use coffer_os::error_chain::chain;
 use coffer_pki::login::certificate_pem;
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl};
 use serde_json::json;
@@ -26,11 +29,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::listener::{Connection, Proof, RemotePeer, Servers};
-use crate::manager::client_certificates::ApiPort;
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::os::error_chain::chain;
-use crate::tls;
 use certificate::Certificates;
 use client::LOOK_EVERY;
 use files::{Files, Found, Present};
@@ -113,7 +112,9 @@ impl Remote {
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let door = Door {
             daemon: Arc::clone(daemon),
-            acceptor: TlsAcceptor::from(tls::for_people(Arc::<Certificates>::clone(&certificates))),
+            acceptor: TlsAcceptor::from(coffer_tls::for_people(Arc::<Certificates>::clone(
+                &certificates,
+            ))),
             certificates,
             present: watch::Sender::new(None),
             places: ConnectionSlots::new(CONNECTIONS),

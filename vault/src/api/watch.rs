@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
+use coffer_manager::Manager;
+use coffer_raft::View;
 use futures_util::stream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::admission::{Answers, Reader};
 use super::errors::OrStatus as _;
-use crate::manager::Manager;
-use crate::raft::View;
 
 /// Between two looks at least: often enough for a person.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

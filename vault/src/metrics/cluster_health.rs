@@ -10,18 +10,17 @@ use coffer_core::node::{Node, NodeStatus};
 use coffer_core::roster::Roster;
 use coffer_core::schedule::{ServiceTroubles, troubles};
 use coffer_core::state::{DeliveryTroubles, State};
+use coffer_manager::Manager;
+use coffer_manager::admission::certificate_lifetime_secs;
+use coffer_manager::client::peers::Report;
+use coffer_manager::reports::{Answers, Heard, leaders_report, with_leaders_report};
+use coffer_manager::roster::roster;
+use coffer_os::clock;
+use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_pki::identity::Claim;
 use coffer_pki::pem::pem_to_der;
-
-use crate::client::peers::Report;
-use crate::manager::Manager;
-use crate::manager::admission::certificate_lifetime_secs;
-use crate::manager::reports::{Answers, Heard, leaders_report, with_leaders_report};
-use crate::manager::roster::roster;
-use crate::os::clock;
-use crate::os::disk_space::RESERVE_BYTES;
-use crate::raft::{Standing, View};
-use crate::storage::watch::DiskState;
+use coffer_raft::{Standing, View};
+use coffer_storage::watch::DiskState;
 
 /// One manager.
 pub(crate) struct Seen {

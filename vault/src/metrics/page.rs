@@ -7,12 +7,12 @@ use coffer_core::feature::Level;
 use coffer_core::health::warnings;
 use coffer_core::node::NodeStatus;
 use coffer_core::versioned::Class;
+use coffer_manager::Manager;
+use coffer_storage::watch::DiskState;
 
 use super::cluster_health::{ClusterHealth, Seen};
 use super::text::{Family, Labels, Text, number};
-use crate::manager::Manager;
 use crate::node::{CallError, Daemon};
-use crate::storage::watch::DiskState;
 
 /// Short for a family.
 const fn of(name: &'static str, help: &'static str) -> Family {

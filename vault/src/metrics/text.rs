@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::os::counters::{FLUSH_MICROS, Histogram};
+use coffer_os::counters::{FLUSH_MICROS, Histogram};
 
 /// Microseconds of a second.
 const MICROS: f64 = 1e6;
@@ -96,8 +96,9 @@ impl Text {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     const FAMILY: Family = Family { name: "coffer_x", help: "What it is." };
 

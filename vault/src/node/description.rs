@@ -4,9 +4,9 @@ use coffer_core::command::ManagerPlace;
 use coffer_core::feature::Level;
 use coffer_core::labels::Labels;
 use coffer_core::node::{Described, Machine};
+use coffer_os::hostname;
 
 use super::Daemon;
-use crate::os::hostname;
 
 impl Daemon {
     /// What the managers are told of this node.

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
 use coffer_core::time::Timestamp;
+use coffer_manager::{Manager, ManagerError, recovery};
 use tokio::time::{Instant, sleep};
 
 use super::{CallError, Daemon};
-use crate::manager::{Manager, ManagerError};
-use crate::recovery;
 
 /// How long a peer may keep reporting a leader that has just been lost.
 const STALE_LEADER_MAX: Duration = Duration::from_secs(5);

@@ -8,40 +8,38 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
 use coffer_core::command::ManagerPlace;
 use coffer_core::id::{ClusterId, IdError, NodeId};
 use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
 use coffer_core::manager_list::{ListedManager, Remembered};
 use coffer_core::node::Availability;
+use coffer_manager::client::certificate::ANY_MANAGER;
+use coffer_manager::manager_poll::Asker;
+use coffer_manager::own_certificate::RenewError;
+use coffer_manager::{CLUSTER, DRAFT, Files, Limits, Manager, ManagerError, client};
 use coffer_memory::GuardError;
+use coffer_os::{clock, entropy};
 use coffer_pki::csr::{Fresh, MakeError};
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::leaf::Role;
 use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
-use coffer_pki::rollover;
 use coffer_pki::token::{JoinToken, RootDigest, TokenError};
+use coffer_pki::{Credentials, rollover};
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::{Folder, replace};
+use coffer_storage::keyring::Keyring;
+use coffer_storage::node::Membership;
+use coffer_storage::peer::PeerKeys;
+use coffer_storage::worker::Peer;
+use coffer_storage::{home, managers, rollovers};
+use coffer_tls::{Tls, TlsError, dial_once, dial_shown};
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use zeroize::Zeroizing;
-
-use crate::agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
-use crate::client;
-use crate::client::certificate::ANY_MANAGER;
-use crate::manager::manager_poll::Asker;
-use crate::manager::own_certificate::RenewError;
-use crate::manager::{self, CLUSTER, DRAFT, Files, Limits, Manager, ManagerError};
-use crate::os::{clock, entropy};
-use crate::storage::diskkey::DiskKey;
-use crate::storage::folder::{Folder, replace};
-use crate::storage::keyring::Keyring;
-use crate::storage::node::Membership;
-use crate::storage::peer::PeerKeys;
-use crate::storage::worker::Peer;
-use crate::storage::{home, managers, rollovers};
-use crate::tls::{self, Credentials, Tls, TlsError, dial_once, dial_shown};
 
 /// A worker has no number in Raft; managers' begin with 1.
 const NO_RAFT_ID: u64 = 0;
@@ -138,10 +136,10 @@ impl From<PemError> for JoinError {
 /// Joins as what the token is for. A manager follows the log from when the leader reaches it, and votes once it has
 /// caught up.
 pub async fn join(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Joined, JoinError> {
-    manager::remove_draft(state_dir)?;
+    coffer_manager::remove_draft(state_dir)?;
     let made = make(state_dir, joining, limits).await;
     if made.is_err() {
-        manager::remove_draft(state_dir)?;
+        coffer_manager::remove_draft(state_dir)?;
     }
     made
 }
@@ -187,7 +185,7 @@ pub(crate) async fn promoted(
     place: &ManagerPlace,
     limits: Limits,
 ) -> Result<Manager, JoinError> {
-    manager::remove_draft(state_dir)?;
+    coffer_manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
     rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
     let (node, addrs) = (worker.node_id(), worker.known().managers);
@@ -213,7 +211,7 @@ pub(crate) fn demoted(
     manager: &Manager,
     credentials: Credentials,
 ) -> Result<WorkerFiles, JoinError> {
-    manager::remove_draft(state_dir)?;
+    coffer_manager::remove_draft(state_dir)?;
     let folder = home::at(state_dir).root()?.folder(DRAFT)?;
     rollovers::copy(manager.locking().folder.as_ref(), folder.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
@@ -248,7 +246,7 @@ fn other_managers(manager: &Manager) -> Vec<ListedManager> {
 pub(crate) fn settle(state_dir: &Path) -> io::Result<()> {
     home::at(state_dir).exchange(DRAFT, CLUSTER)?;
     home::at(state_dir).root()?.flush()?;
-    manager::remove_draft(state_dir)
+    coffer_manager::remove_draft(state_dir)
 }
 
 /// Asks for a place among the managers and for the data keys, and writes all that a manager has.
@@ -375,7 +373,7 @@ impl Contact {
 
 /// Takes the root bundle, believed because its digest stands in the token, and then who sent it: a manager, by that root.
 async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
-    let dialled = dial_shown(tls::first_contact()?, addr, ANY_MANAGER).await;
+    let dialled = dial_shown(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
     let (channel, by) = dialled.map_err(|error| dial_error(addr, &error))?;
     let shown = client::ca::root(channel.clone()).await?;
     if RootDigest::of(&shown.roots) != digest {

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use coffer_agent::worker::Word;
 use coffer_core::command::{Action, NodeUpdate, Refusal};
 use coffer_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
 use coffer_core::node::{NodeStatus, Role};
 use coffer_core::peer_set::ProbeReply;
 use coffer_core::roster::{Obstacle, has_majority};
+use coffer_manager::{CLUSTER, DRAFT, Manager};
+use coffer_storage::home;
 use tokio::time::{sleep, timeout};
 
 use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};
-use crate::agent::worker::Word;
-use crate::manager::{self, CLUSTER, DRAFT, Manager};
-use crate::storage::home;
 
 /// How long a manager looks for a leader before it leaves without the others' knowledge.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,7 +97,7 @@ impl Daemon {
             volumes.clear();
             volumes.disable();
         }
-        manager::remove_draft(home)?;
+        coffer_manager::remove_draft(home)?;
         self.locked.set(false);
         // Whoever brings it into the next cluster says anew where it listens.
         self.forget_listen_addr().ok();

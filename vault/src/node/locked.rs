@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use coffer_audit::Called;
 use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
 use coffer_core::unlock::{KeyTextError, UnlockKey};
+use coffer_manager::{Manager, ManagerError};
+use coffer_storage::diskkey::DiskKeyError;
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
 use super::{CallError, Daemon};
-use crate::audit::Called;
-use crate::manager::{Manager, ManagerError};
-use crate::storage::diskkey::DiskKeyError;
 
 /// Why a manager stays locked, or was not locked. Swarm's texts, where Swarm has one.
 #[derive(Debug, thiserror::Error)]

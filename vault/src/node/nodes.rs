@@ -4,10 +4,10 @@ use coffer_core::command::{Action, NodeUpdate, Refusal};
 use coffer_core::labels::Labels;
 use coffer_core::node::{Availability, Node, Role};
 use coffer_core::seat::Demotion;
+use coffer_manager::{Changed, RequestContext};
 
 use super::roles::RoleChange;
 use super::{CallError, Daemon};
-use crate::manager::{self, Changed, RequestContext};
 
 /// What changes about a node.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ impl Daemon {
     ) -> Result<Changed, CallError> {
         for tries_left in (0..TRIES).rev() {
             let (manager, view) = self.view().await?;
-            let node = view.state.find_node(reference).map_err(manager::CallError::from)?;
+            let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
             let update = Action::UpdateNode(update(node, &change)?);
             let (id, name, raft_id) = (node.id, node.name().to_owned(), node.raft_id);
             let awaited = |role, index| RoleChange { id, name, index, raft_id, role };
@@ -41,7 +41,7 @@ impl Daemon {
             match (change.role, node.seat.demotion) {
                 (Some(Role::Worker), None) => {
                     let guarded = manager.require_quorum_without(id).await;
-                    guarded.map_err(manager::CallError::from)?;
+                    guarded.map_err(coffer_manager::CallError::from)?;
                 }
                 (Some(Role::Manager), Some(Demotion::Started)) if may_try => {
                     drop(manager);
@@ -51,7 +51,7 @@ impl Daemon {
                 _ => {}
             }
             let changed = match manager.act_for(context.clone(), update).await {
-                Err(manager::CallError::Refused(
+                Err(coffer_manager::CallError::Refused(
                     Refusal::OutOfSequence | Refusal::DemotionUnderWay { .. },
                 )) if may_try => continue,
                 changed => changed?,
@@ -62,7 +62,7 @@ impl Daemon {
             }
             return Ok(changed);
         }
-        Err(manager::CallError::Refused(Refusal::OutOfSequence).into())
+        Err(coffer_manager::CallError::Refused(Refusal::OutOfSequence).into())
     }
 
     /// Demotes the voters that do not answer, and returns their names. A peer key cannot change
@@ -92,12 +92,12 @@ impl Daemon {
     ) -> Result<Changed, CallError> {
         let (manager, view) = self.view().await?;
         let found = view.state.find_node(reference);
-        let id = found.map_err(manager::CallError::from)?.id;
+        let id = found.map_err(coffer_manager::CallError::from)?.id;
         Ok(manager.act_for(context, Action::RemoveNode(id, is_forced)).await?)
     }
 }
 
-fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, manager::CallError> {
+fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, coffer_manager::CallError> {
     let mut labels = node.labels.as_map().clone();
     for key in &change.label_rm {
         if labels.remove(key).is_none() {
@@ -105,7 +105,7 @@ fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, manager::CallE
         }
     }
     labels.extend(change.label_add.clone());
-    let labels = Labels::parse(labels).map_err(manager::CallError::Labels)?;
+    let labels = Labels::parse(labels).map_err(coffer_manager::CallError::Labels)?;
     let is_changed = labels != node.labels;
     Ok(NodeUpdate {
         id: node.id,

@@ -4,15 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use coffer_os::address::{self, DEFAULT_LISTEN};
+use coffer_os::port_holder::port_holder;
+use coffer_os::simulation::{self, Port};
+use coffer_raft::Door;
+use coffer_storage::{folder, home};
+use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
 
 use super::{Daemon, InitError};
-use crate::os::address::{self, DEFAULT_LISTEN};
-use crate::os::port_holder::port_holder;
-use crate::os::simulation::{self, Port};
-use crate::raft::Door;
-use crate::storage::{folder, home};
-use crate::tls::Tls;
 
 /// A Docker Swarm on the same machine has it, too.
 const SWARM_PORT: u16 = 2377;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use coffer_manager::recovery::backup::{Contents, Header};
+use coffer_manager::{Founding, Locked, recovery};
+
 use super::{Daemon, InitError};
-use crate::manager::{Founding, Locked};
-use crate::recovery;
-use crate::recovery::backup::{Contents, Header};
 
 /// A cluster that was brought back.
 pub struct Restored {
@@ -34,7 +34,7 @@ impl Daemon {
         }
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
-        let founding = Founding { hostname: crate::os::hostname(), addr, ..Founding::default() };
+        let founding = Founding { hostname: coffer_os::hostname(), addr, ..Founding::default() };
         let limits = self.config.limits.clone();
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, founding, limits);

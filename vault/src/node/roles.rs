@@ -9,11 +9,11 @@ use coffer_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_core::roster::Obstacle;
+use coffer_manager::Manager;
 use coffer_pki::leaf;
 use tokio::time::{Instant, sleep};
 
 use super::{CallError, Daemon};
-use crate::manager::Manager;
 
 /// How long a caller waits for a role change.
 pub(super) const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);

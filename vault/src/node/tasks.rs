@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use coffer_agent::volumes::Volumes;
+use coffer_agent::{AgentHandle, Budget, HandedOverTask, Seat, Setup};
+use coffer_runner::Engine;
+
 use super::Daemon;
-use crate::agent::volumes::Volumes;
-use crate::agent::{AgentHandle, Budget, HandedOverTask, Seat, Setup};
-use crate::runner::Engine;
 
 /// The fate of this node's tasks when it gives up a role.
 #[derive(Clone, Copy, PartialEq, Eq)]

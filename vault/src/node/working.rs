@@ -4,18 +4,18 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_agent::Seat;
+use coffer_agent::worker::{
+    Ended, Said, Word, Worker, keep_certificate, keep_managers, keep_session,
+};
+use coffer_manager::Manager;
+use coffer_manager::controllers::peer_watch;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::join::{self, JoinError};
 use super::{CallError, Daemon, InitError, JOIN_PATIENCE, Tasks};
-use crate::agent::Seat;
-use crate::agent::worker::{
-    Ended, Said, Word, Worker, keep_certificate, keep_managers, keep_session,
-};
-use crate::controllers::peer_watch;
-use crate::manager::Manager;
 
 /// After a promotion that did not come about.
 const RETRY: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ impl Daemon {
         match settled.and_then(|()| Ok(Worker::of(files)?)) {
             Ok(worker) => drop(self.take_up_worker(worker).await),
             // Neither one nor the other here: a new process finds one of them on the disk.
-            Err(error) => crate::os::fail_stop::between_roles(&error),
+            Err(error) => coffer_os::fail_stop::between_roles(&error),
         }
         tracing::info!(%node, "this manager is a worker from now on");
         Ok(())
@@ -133,7 +133,7 @@ async fn stay(daemon: Weak<Daemon>, manager: Arc<Manager>) {
     while let Some(daemon) = daemon.upgrade()
         && let Err(error) = daemon.become_worker(&demoted).await
     {
-        let error = crate::os::error_chain::chain(&error);
+        let error = coffer_os::error_chain::chain(&error);
         tracing::warn!(error, "this manager could not become a worker yet; retrying");
         drop(daemon);
         sleep(RETRY).await;
@@ -142,7 +142,7 @@ async fn stay(daemon: Weak<Daemon>, manager: Arc<Manager>) {
 
 async fn work(daemon: Weak<Daemon>, worker: Arc<Worker>, mut words: watch::Receiver<Word>) {
     let said = daemon.upgrade().map(|daemon| Said {
-        opens: daemon.config.state_dir.join(crate::audit::secret_access::DIRECTORY),
+        opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
         described: daemon.described(),
         engine_silent_since: daemon.engine_silent_since.clone(),
@@ -158,7 +158,7 @@ async fn work(daemon: Weak<Daemon>, worker: Arc<Worker>, mut words: watch::Recei
         match daemon.become_manager(&worker).await {
             Ok(()) => return,
             Err(error) => {
-                let error = crate::os::error_chain::chain(&error);
+                let error = coffer_os::error_chain::chain(&error);
                 tracing::warn!(error, "this worker could not be promoted yet; retrying");
             }
         }

@@ -133,7 +133,7 @@ impl State {
 
     /// A JWT for an hour, with these claims besides.
     pub(crate) fn sign(&self, audience: &str, claims: &Value) -> String {
-        let now = coffer_daemon::os::clock::now().secs() + self.ahead_secs;
+        let now = coffer_os::clock::now().secs() + self.ahead_secs;
         let mut all = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
         all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
         let parts = [json!({"alg": "ES256", "typ": "JWT", "kid": self.key_id()}), all];

@@ -1,6 +1,6 @@
 //! Whoever has an old copy of a manager's disk: its key, its certificate, and the root's key.
 
-use coffer_daemon::tls::Credentials;
+use coffer_pki::Credentials;
 use coffer_tests::cluster::{form, id, nodes, wait_listed};
 use coffer_tests::impostor::credentials;
 use coffer_tests::{Impostor, Node, wait_until};

@@ -7,12 +7,12 @@ use std::time::Duration;
 use coffer_core::access::{CALLS, Who};
 use coffer_core::id::NodeId;
 use coffer_core::limits::PEER_MESSAGE_BYTES_MAX;
-use coffer_daemon::tls::{self, Tls};
 use coffer_tests::cluster::{form, join, nodes, token};
 use coffer_tests::http2::{Frames, PREFACE, floods, frame, pour};
 use coffer_tests::impostor::{credentials, membership};
 use coffer_tests::wire::{field, number, varint};
 use coffer_tests::{Daemon, Impostor, Node, StolenRoot};
+use coffer_tls::Tls;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -67,8 +67,10 @@ fn floods_of_frames_on_the_node_port_take_little_memory_and_nobodys_place() {
     settled(&nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let own = credentials(&nodes[2]);
-    let configs =
-        [tls::joining(&own.roots).expect("a root"), Tls::new(&own).expect("an identity").client()];
+    let configs = [
+        coffer_tls::joining(&own.roots).expect("a root"),
+        Tls::new(&own).expect("an identity").client(),
+    ];
     let before = kib(&daemons[0], "VmHWM");
     for (who, config) in ["a stranger", "a manager"].into_iter().zip(configs) {
         for (what, first, next) in floods() {

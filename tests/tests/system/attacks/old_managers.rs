@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coffer_core::id::{ClusterId, NodeId};
-use coffer_daemon::storage::peer::PeerKey;
+use coffer_storage::peer::PeerKey;
 use coffer_tests::cluster::{
     demote, form, id, join, leader, nodes, status, token, voters, wait_listed,
 };

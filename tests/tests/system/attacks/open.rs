@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use coffer_daemon::tls::{Credentials, PEER_LINK, Tls};
+use coffer_pki::Credentials;
 use coffer_tests::cluster::{form, id, nodes, wait_listed};
 use coffer_tests::wait::PATIENCE;
 use coffer_tests::{Node, impostor, wait_until};
+use coffer_tls::{PEER_LINK, Tls};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;

@@ -37,7 +37,7 @@ struct IssueResponse {
 
 /// A request for a certificate over a new key.
 pub(super) fn request() -> Vec<u8> {
-    let random = coffer_daemon::os::entropy::source();
+    let random = coffer_os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     csr::make(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
 }

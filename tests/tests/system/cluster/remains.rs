@@ -53,6 +53,6 @@ fn a_full_disk_delays_a_change_of_the_root_and_no_disk_keeps_the_old_key() {
     assert_eq!(root(&third), old);
     let chain = pem_to_der(&credentials(&third).chain).expect("it is PEM");
     let chain: Vec<&[u8]> = chain.iter().map(Vec::as_slice).collect();
-    let now_secs = coffer_daemon::os::clock::now().secs();
+    let now_secs = coffer_os::clock::now().secs();
     assert_eq!(verify_chain(&chain, &root(first), now_secs), Err(IdentityError::UnknownIssuer));
 }

@@ -16,7 +16,7 @@ fn rotate(by: &Node, value: &str) -> f64 {
     fs::write(&file, value).unwrap();
     let file = file.display();
     by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).said();
-    Duration::from_nanos(coffer_daemon::os::clock::now().nanos()).as_secs_f64()
+    Duration::from_nanos(coffer_os::clock::now().nanos()).as_secs_f64()
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use coffer_daemon::storage::log::{LogError, Record};
+use coffer_storage::log::{LogError, Record};
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::{FaultyDisk, Image};
 

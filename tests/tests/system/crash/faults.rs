@@ -4,7 +4,7 @@
 use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
 
-use coffer_daemon::storage::log::{LogError, Record};
+use coffer_storage::log::{LogError, Record};
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
 use coffer_tests::disk::{Call, Failure, FaultyDisk};

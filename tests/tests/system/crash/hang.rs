@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use coffer_audit::Audit;
 use coffer_core::command::{Action, Command};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::manager_list::ListedManager;
 use coffer_core::seal::Epoch;
 use coffer_core::time::Timestamp;
-use coffer_daemon::audit::Audit;
-use coffer_daemon::raft::{Consensus, ProposeError, Start};
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::keyring::Keyring;
-use coffer_daemon::storage::keys::Keys;
-use coffer_daemon::storage::log::LogKey;
-use coffer_daemon::storage::watch::{DiskState, Patience};
-use coffer_daemon::tls::Dialer;
+use coffer_raft::{Consensus, ProposeError, Start};
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::keyring::Keyring;
+use coffer_storage::keys::Keys;
+use coffer_storage::log::LogKey;
+use coffer_storage::watch::{DiskState, Patience};
 use coffer_tests::disk::FaultyDisk;
+use coffer_tls::Dialer;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const HANGS_AFTER: Duration = Duration::from_millis(200);

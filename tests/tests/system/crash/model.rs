@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::log::{
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::log::{
     self, BATCH_ALIGN, Fault, LogError, LogKey, LogWriter, Options, Position, Record, Recovered,
     Submission, Vote,
 };

@@ -10,18 +10,16 @@ use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::seal::{Epoch, Plaintext};
 use coffer_core::versioned::{Class, VersionLimit};
-use coffer_daemon::controllers::data_key_rotation::keep_keys;
-use coffer_daemon::manager::{
-    Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster,
-};
-use coffer_daemon::os::disk_space::Space;
-use coffer_daemon::raft::View;
-use coffer_daemon::storage::diskkey::{self, DiskKey};
-use coffer_daemon::storage::folder::Folder;
-use coffer_daemon::storage::keyring::{self, Keyring};
-use coffer_daemon::storage::node::{self, Membership};
-use coffer_daemon::storage::peer::{self, PeerKeys};
-use coffer_daemon::storage::{identity, log};
+use coffer_manager::controllers::data_key_rotation::keep_keys;
+use coffer_manager::{Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster};
+use coffer_os::disk_space::Space;
+use coffer_raft::View;
+use coffer_storage::diskkey::{self, DiskKey};
+use coffer_storage::folder::Folder;
+use coffer_storage::keyring::{self, Keyring};
+use coffer_storage::node::{self, Membership};
+use coffer_storage::peer::{self, PeerKeys};
+use coffer_storage::{identity, log};
 use coffer_tests::Scratch;
 use coffer_tests::disk::power::{Fate, Outage};
 use coffer_tests::disk::{FaultyDisk, Image, Operation};
@@ -116,7 +114,7 @@ fn limits(scratch: &Scratch) -> Limits {
         space,
         log,
         meters: Arc::default(),
-        audit: coffer_daemon::audit::Settings::default(),
+        audit: coffer_audit::Settings::default(),
     }
 }
 

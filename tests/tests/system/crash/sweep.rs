@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Instant;
 
-use coffer_daemon::storage::log::Record;
+use coffer_storage::log::Record;
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
 use coffer_tests::disk::{FaultyDisk, Operation};

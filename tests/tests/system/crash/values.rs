@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use coffer_core::name::SecretName;
 use coffer_core::seal::{Kind, Plaintext};
 use coffer_core::versioned::{Class, VersionLimit};
-use coffer_daemon::manager::{NewSecret, NextVersion, Readers, RequestContext};
-use coffer_daemon::storage::{keyring, node};
+use coffer_manager::{NewSecret, NextVersion, Readers, RequestContext};
+use coffer_storage::{keyring, node};
 use coffer_tests::Scratch;
 use coffer_tests::disk::{FaultyDisk, Operation};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use coffer_core::id::ClusterId;
-use coffer_daemon::storage::folder::{Folder, replace};
-use coffer_daemon::storage::keyring::Keyring;
-use coffer_daemon::storage::snapshot::{SnapshotWriter, read_records};
+use coffer_storage::folder::{Folder, replace};
+use coffer_storage::keyring::Keyring;
+use coffer_storage::snapshot::{SnapshotWriter, read_records};
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
 use coffer_tests::disk::{FaultyDisk, Image, Operation};

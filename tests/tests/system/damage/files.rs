@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use coffer_daemon::storage::log::BATCH_ALIGN;
-use coffer_daemon::storage::{diskkey, keyring, node};
+use coffer_storage::log::BATCH_ALIGN;
+use coffer_storage::{diskkey, keyring, node};
 use coffer_tests::{Daemon, Node};
 
 use crate::damage::{assert_names, cluster, ended_cluster};

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use coffer_daemon::storage::diskkey::{self, DiskKey, DiskKeyError};
+use coffer_storage::diskkey::{self, DiskKey, DiskKeyError};
 use coffer_tests::engine::Engine;
 use coffer_tests::hosts::Hosts;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};

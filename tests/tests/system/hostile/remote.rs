@@ -36,7 +36,7 @@ struct Ca {
 }
 
 fn params(name: &str, lifetime: Duration) -> CertificateParams {
-    let now = Duration::from_secs(coffer_daemon::os::clock::now().secs());
+    let now = Duration::from_secs(coffer_os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);

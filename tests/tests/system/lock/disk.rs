@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::folder::RealFolder;
-use coffer_daemon::storage::keyring::Keyring;
-use coffer_daemon::storage::log::{LogKey, verify};
-use coffer_daemon::storage::node::Membership;
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::RealFolder;
+use coffer_storage::keyring::Keyring;
+use coffer_storage::log::{LogKey, verify};
+use coffer_storage::node::Membership;
 use coffer_tests::{KeyFiles, Node, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};

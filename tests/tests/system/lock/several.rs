@@ -5,8 +5,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coffer_daemon::storage::diskkey::DiskKey;
-use coffer_daemon::storage::rollovers;
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::rollovers;
 use coffer_tests::proxy::door;
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 

@@ -18,7 +18,7 @@ impl Journal {
 
     /// Prints a line with the time of day in UTC, as the daemons' logs show it.
     pub fn note(&self, text: &str) {
-        let millis = coffer_daemon::os::clock::now().nanos() / 1_000_000;
+        let millis = coffer_os::clock::now().nanos() / 1_000_000;
         let (secs, millis) = (millis / 1_000, millis % 1_000);
         let (hour, minute, second) = (secs / 3_600 % 24, secs / 60 % 60, secs % 60);
         let done = (self.total("command"), self.total("fault"));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use coffer_core::unlock::UnlockKey;
-use coffer_daemon::storage::diskkey::{self, DiskKey};
+use coffer_storage::diskkey::{self, DiskKey};
 use coffer_tests::{Daemon, Node, Run};
 use rustix::net::{AddressFamily, Shutdown, getpeername, shutdown};
 use rustix::process::{

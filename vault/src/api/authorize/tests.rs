@@ -3,15 +3,16 @@
 use std::future::ready;
 use std::sync::atomic::AtomicBool;
 
+use coffer_agent::Delivery;
+use coffer_audit::{Filter, Span};
+use coffer_manager::Limits;
+use coffer_os::disk_space::Space;
+use coffer_storage::log;
+use coffer_testkit::TestFolder;
 use tower::{ServiceExt, service_fn};
 
 use super::*;
-use crate::agent::Delivery;
-use crate::manager::Limits;
 use crate::node::{Config, Inheritance};
-use crate::os::disk_space::Space;
-use crate::storage::log;
-use crate::testing::{self, TestFolder};
 
 const PEER: Peer = Peer {
     uid: 1000,
@@ -23,14 +24,14 @@ const PEER: Peer = Peer {
 };
 
 async fn daemon() -> (TestFolder, Arc<Daemon>) {
-    let folder = testing::folder();
+    let folder = coffer_testkit::folder();
     let space = Space::watch(folder.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let config = Config {
         task_data_bytes: 1 << 30,
         starts_tasks: true,
-        confiner: crate::runner::Confiner::default(),
-        network_pool: crate::runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
+        confiner: coffer_runner::Confiner::default(),
+        network_pool: coffer_runner::NetworkPool::parse("10.213.0.0/16").unwrap(),
         state_dir: folder.path().to_owned(),
         run_dir: folder.path().to_owned(),
         listen: own_address(),
@@ -42,7 +43,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
             space,
             log,
             meters: Arc::default(),
-            audit: crate::audit::Settings::default(),
+            audit: coffer_audit::Settings::default(),
         },
         is_rootless: false,
         engine: None,
@@ -60,7 +61,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
 
 /// Returns a random loopback address, so that tests can run side by side.
 fn own_address() -> std::net::SocketAddr {
-    let [a, b, c] = crate::os::entropy::random();
+    let [a, b, c] = coffer_os::entropy::random();
     ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
 
@@ -133,7 +134,7 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
     }
     let audit = daemon.manager().unwrap().audit().clone();
     audit.flush().unwrap();
-    let records = crate::audit::tests::all(&audit);
+    let records = records_of(&audit);
     let mut seen: Vec<_> = records
         .iter()
         .filter(|record| record.index == 0)
@@ -185,7 +186,7 @@ async fn an_abandoned_change_finishes_and_is_audited() {
     }
     let audit = daemon.manager().unwrap().audit().clone();
     audit.flush().unwrap();
-    let records = crate::audit::tests::all(&audit);
+    let records = records_of(&audit);
     for call in changes {
         assert!(records.iter().any(|one| one.actor.call == call.number()), "{call:?}");
     }
@@ -203,4 +204,12 @@ async fn ending_the_daemon_cancels_its_low_priority_tasks() {
     });
     daemon.end().await;
     assert!(connection.is_finished());
+}
+
+/// Returns the records of all logs, log by log.
+fn records_of(audit: &coffer_audit::Audit) -> Vec<coffer_audit::Record> {
+    audit.flush().unwrap();
+    let (filter, span) = (Filter::default(), Span { from: 0, is_backwards: false, limit: 100 });
+    let page = |log| audit.chain(log).unwrap().page(&filter, span).unwrap().records;
+    coffer_core::audit::Log::ALL.into_iter().flat_map(page).collect()
 }

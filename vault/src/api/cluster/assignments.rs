@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_agent::image_credentials;
 use coffer_core::assignment::{Assignment, Assignments, ValueKey, values};
 use coffer_core::command::{Action, TaskReport};
 use coffer_core::id::{NodeId, ObjectId, TaskId};
@@ -14,6 +15,10 @@ use coffer_core::state::State;
 use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
 use coffer_core::template;
 use coffer_core::versioned::Class;
+use coffer_manager::Manager;
+use coffer_manager::client::wire::{port_from, time_of};
+use coffer_manager::node_sessions::Assigned;
+use coffer_os::clock;
 use coffer_proto::swarmkit::assignment::Item;
 use coffer_proto::swarmkit::assignment_change::AssignmentAction;
 use coffer_proto::swarmkit::assignments_message::Type;
@@ -24,11 +29,6 @@ use tonic::Status;
 
 use super::engines::{self, templates};
 use super::task_message::{task_to, wire_id};
-use crate::agent::image_credentials;
-use crate::client::wire::{port_from, time_of};
-use crate::manager::Manager;
-use crate::manager::node_sessions::Assigned;
-use crate::os::clock;
 
 type Messages = mpsc::Sender<Result<AssignmentsMessage, Status>>;
 
@@ -285,7 +285,7 @@ fn registry(manager: &Manager, task: &Assignment) -> Option<String> {
     let view = manager.consensus().view();
     let found = view.state.of_class(key.class).get(key.object)?.version(key.version)?;
     let opened = manager.open_version(key.class, key.object, found);
-    let opened = opened.map_err(|error| crate::os::error_chain::chain(&error));
+    let opened = opened.map_err(|error| coffer_os::error_chain::chain(&error));
     let header = opened.and_then(|value| {
         image_credentials::header(&image.reference, value.expose())
             .map_err(|error| error.to_string())

@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::NodeId;
+use coffer_manager::Manager;
+use coffer_manager::client::audit::{Files, Question};
 use coffer_proto::v1;
 use coffer_proto::v1::audit_relay_server::AuditRelay;
+use coffer_raft::audit_report_to;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,10 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::caller;
 use crate::api::operator::audit_scan::scan;
-use crate::client::audit::{Files, Question};
-use crate::manager::Manager;
 use crate::node::Daemon;
-use crate::raft::audit_report_to;
 
 /// A worker that takes longer for one page is asked nothing more in its session.
 const ANSWER_MAX: Duration = Duration::from_mins(1);
@@ -81,6 +81,6 @@ pub(in crate::api) async fn check(
     // Whoever was asked first has seen to it that few do this at once.
     let reports = scan(true, move |is_wanted| manager.check_audit(&numbers, is_wanted)).await?;
     let reports =
-        reports.map_err(|error| Status::data_loss(crate::os::error_chain::chain(&error)))?;
+        reports.map_err(|error| Status::data_loss(coffer_os::error_chain::chain(&error)))?;
     Ok(v1::CheckAuditResponse { reports: reports.iter().map(audit_report_to).collect() })
 }

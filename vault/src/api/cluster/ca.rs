@@ -3,18 +3,18 @@
 use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, KeyPin, Role};
+use coffer_manager::{AdmitError, Applicant, Manager};
+use coffer_os::clock;
 use coffer_pki::identity::Claim;
 use coffer_proto::swarmkit::ca_server::Ca;
 use coffer_proto::swarmkit::issuance_status::State;
 use coffer_proto::swarmkit::node_ca_server::NodeCa;
 use coffer_proto::swarmkit::{self, node_spec};
+use coffer_tls::peer::Proven;
 use tonic::{Request, Response, Status};
 
 use crate::api::errors;
-use crate::manager::{AdmitError, Applicant, Manager};
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::tls::peer::Proven;
 
 #[tonic::async_trait]
 impl Ca for Daemon {

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use coffer_core::id::NodeId;
 use coffer_core::node::{KeyPin, Node, Role};
 use coffer_core::state::State;
+use coffer_manager::Manager;
 use coffer_pki::identity::Claim;
+use coffer_tls::peer::Proven;
 use tonic::{Request, Status};
-
-use crate::manager::Manager;
-use crate::tls::peer::Proven;
 
 /// The node that calls, by what it proved.
 pub(in crate::api) fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {

@@ -11,8 +11,11 @@ use coffer_core::labels::Labels;
 use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
 use coffer_core::node::{Availability, Described, Machine, Role};
 use coffer_core::time::Timestamp;
+use coffer_manager::node_sessions::{Begun, SessionError, Told};
+use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
 use coffer_proto::swarmkit::{self, node_spec};
+use coffer_raft::decode_volume_report;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
@@ -21,10 +24,7 @@ use tonic::{Request, Response, Status};
 use super::assignments;
 use super::callers::caller;
 use crate::api::errors;
-use crate::manager::node_sessions::{Begun, SessionError, Told};
 use crate::node::Daemon;
-use crate::os::entropy;
-use crate::raft::decode_volume_report;
 
 /// What a manager weighs, where all are alike. Swarm's number.
 const WEIGHT: i64 = 10;

@@ -7,10 +7,10 @@ use coffer_core::assignment::Assignment;
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::service::{Grant, Health, TaskSpec};
 use coffer_core::versioned::Class;
+use coffer_manager::client::wire::time_of;
 use coffer_proto::swarmkit;
 
 use super::task_message::{task_to, wire_id};
-use crate::client::wire::time_of;
 
 /// One task, as every swarm tells it. A version is an object of its own, for an engine takes values to never change.
 /// `registry` is what its image is fetched with, in the words of engines.

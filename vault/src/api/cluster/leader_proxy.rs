@@ -13,6 +13,8 @@ use coffer_core::feature::TELLS_ORIGIN;
 use coffer_core::limits::{
     DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
 };
+use coffer_os::simulation::Wire;
+use coffer_tls::Tls;
 use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf, split,
 };
@@ -21,8 +23,6 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::node::Daemon;
-use crate::os::simulation::Wire;
-use crate::tls::Tls;
 
 /// Who asks for this wants the manager that leads.
 const LEADER_NAME: &str = "swarm-manager";

@@ -2,19 +2,19 @@
 
 use std::pin::Pin;
 
+use coffer_agent::log_broker::{Listening, Wish, Word};
+use coffer_agent::{LogLine, Range};
 use coffer_core::id::TaskId;
+use coffer_manager::client::wire::{nanos_of, tail_to, time_of};
+use coffer_os::clock;
 use coffer_proto::swarmkit::log_broker_server::LogBroker;
 use coffer_proto::swarmkit::{self, LogStream};
+use coffer_runner::output::Stream as TaskStream;
 use futures_util::{Stream, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::caller;
-use crate::agent::log_broker::{Listening, Wish, Word};
-use crate::agent::{LogLine, Range};
-use crate::client::wire::{nanos_of, tail_to, time_of};
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::runner::output::Stream as TaskStream;
 
 /// Bytes of one line: what our own nodes keep of one.
 const LINE_BYTES_MAX: usize = 16 << 10;

@@ -8,20 +8,20 @@ use coffer_core::manager_list::ListedManager;
 use coffer_core::node::{KeyPin, Node, is_one_word};
 use coffer_core::places::LimitKey;
 use coffer_core::seat::SeatChange;
+use coffer_manager::Manager;
+use coffer_manager::client::peers::{listed_to, members_to};
+use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::managers_server::Managers;
+use coffer_raft::{View, carried_to};
+use coffer_storage::rollovers;
 use tonic::{Request, Response, Status};
 
 use super::callers::{claim_of, member, recorded};
 use super::{audit, ca, reports};
 use crate::api::operator::logs;
-use crate::client::peers::{listed_to, members_to};
-use crate::manager::Manager;
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::raft::{View, carried_to};
-use crate::storage::rollovers;
 
 #[tonic::async_trait]
 impl Managers for Daemon {
@@ -127,7 +127,7 @@ impl Managers for Daemon {
         _request: Request<v1::PublishAuditRequest>,
     ) -> Result<Response<v1::PublishAuditResponse>, Status> {
         let published = self.manager()?.publish_audit().await;
-        published.map_err(|error| Status::unavailable(crate::os::error_chain::chain(&error)))?;
+        published.map_err(|error| Status::unavailable(coffer_os::error_chain::chain(&error)))?;
         Ok(Response::new(v1::PublishAuditResponse {}))
     }
 
@@ -167,7 +167,7 @@ fn parse_pin(bytes: &[u8]) -> Result<KeyPin, Status> {
 }
 
 fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerPlace, Status> {
-    let addr = crate::os::address::parse(&request.addr, 0)
+    let addr = coffer_os::address::parse(&request.addr, 0)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
         return Err(Status::invalid_argument(format!(

@@ -6,15 +6,15 @@
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::MANAGERS_TOLD_MAX;
+use coffer_manager::client::peers::{members_to, rollovers_from};
+use coffer_os::address;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::peers_server::Peers;
+use coffer_tls::peer::Proven;
 use tonic::{Request, Response, Status};
 
-use crate::client::peers::{members_to, rollovers_from};
 use crate::node::Daemon;
-use crate::os::address;
-use crate::tls::peer::Proven;
 
 #[tonic::async_trait]
 impl Peers for Daemon {

@@ -1,9 +1,9 @@
 //! `Managers.Report`: what one manager alone knows, for all the others.
 
 use coffer_core::health::own_warnings;
+use coffer_manager::Manager;
 use coffer_proto::v1;
 
-use crate::manager::Manager;
 use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.

@@ -7,6 +7,8 @@ use coffer_core::name::{Folded, Named};
 use coffer_core::state::State;
 use coffer_core::table::Table;
 use coffer_core::token_bucket::Rate;
+use coffer_manager::RequestContext;
+use coffer_os::{clock, entropy};
 use coffer_pki::token::TokenSecret;
 use coffer_proto::v1;
 use coffer_proto::v1::access_server::Access;
@@ -18,9 +20,7 @@ use super::subjects::{
 use super::{login, trust};
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
-use crate::manager::RequestContext;
 use crate::node::Daemon;
-use crate::os::{clock, entropy};
 
 /// Of those who could give a right, so many are named.
 const GRANTERS_SHOWN: usize = 5;

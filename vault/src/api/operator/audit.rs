@@ -9,7 +9,9 @@ mod verify;
 
 use std::sync::Arc;
 
+use coffer_audit::{Audit, secret_access};
 use coffer_core::access::{Kind, Verb};
+use coffer_manager::client::audit::{Files, OPENS};
 use coffer_proto::v1;
 use coffer_proto::v1::audit_server::Audit as AuditService;
 use tokio::sync::mpsc;
@@ -20,8 +22,6 @@ use tonic::{Request, Response, Status};
 use super::audit_scan::scan;
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert;
-use crate::audit::{Audit, secret_access};
-use crate::client::audit::{Files, OPENS};
 use crate::node::Daemon;
 use nodes::Nodes;
 use query::Query;
@@ -77,7 +77,7 @@ impl AuditService for Daemon {
         let mut answer = v1::VerifyAuditResponse::default();
         match verified.await? {
             Ok((first, last)) => answer.logs.push(v1::VerifiedLog {
-                hostname: crate::os::hostname(),
+                hostname: coffer_os::hostname(),
                 log: OPENS.to_owned(),
                 first,
                 first_at: 0,

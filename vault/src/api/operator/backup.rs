@@ -10,6 +10,7 @@ use coffer_core::command::Action;
 use coffer_core::limits::{
     BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
 };
+use coffer_manager::recovery::backup::{self, Header, Key, Lock};
 use coffer_proto::v1;
 use coffer_proto::v1::backup_server::Backup;
 use futures_util::Stream;
@@ -24,7 +25,6 @@ use super::swarm::{pending_key, would_change};
 use crate::api::convert::{self, request_context};
 use crate::api::errors;
 use crate::node::{Daemon, InitError};
-use crate::recovery::backup::{self, Header, Key, Lock};
 
 /// Pieces on their way between the socket and the thread that seals or opens.
 const PIECES_WAITING_MAX: usize = 4;

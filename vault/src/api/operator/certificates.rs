@@ -3,6 +3,7 @@
 use coffer_core::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 use coffer_core::state::Issued;
+use coffer_manager::{CrlRefused, Manager};
 use coffer_pki::crl::CrlError;
 use coffer_pki::issued::{Facts, Record, Subject};
 use coffer_pki::leaf::Role;
@@ -12,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::audit_scan::scan;
 use crate::api::convert;
-use crate::manager::{CrlRefused, Manager};
 use crate::node::Daemon;
 
 #[tonic::async_trait]

@@ -3,8 +3,10 @@
 use coffer_core::access::{Kind, Verb};
 use coffer_core::event::{Change, Event, EventAction};
 use coffer_core::time::Timestamp;
+use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::events_server::Events as EventsService;
+use coffer_raft::events::{Events, EventsGone, Place};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,8 +15,6 @@ use tonic::{Request, Response, Status};
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert::payer;
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::raft::events::{Events, EventsGone, Place};
 
 /// Events that wait for a slow watcher, twice; the ring remembers the rest. One takes 4 KiB at most: together they fit what a
 /// call reserves.

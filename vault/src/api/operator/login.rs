@@ -7,12 +7,15 @@ use coffer_core::access::JwtRequest;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::CHALLENGE_SECS;
 use coffer_core::state::State;
+use coffer_manager::{Manager, RequestContext};
+use coffer_os::{clock, entropy};
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh;
 use coffer_pki::token::{RootDigest, TokenSecret};
 use coffer_proto::v1;
+use coffer_raft::Freshness;
 use ring::hmac;
 use tonic::Status;
 use zeroize::Zeroizing;
@@ -20,9 +23,6 @@ use zeroize::Zeroizing;
 use super::subjects::{invalid, issuer_name_from, name_from};
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
-use crate::manager::{Manager, RequestContext};
-use crate::os::{clock, entropy};
-use crate::raft::Freshness;
 
 /// Of this process alone, so that it need not remember its challenges.
 static CHALLENGE_KEY: LazyLock<hmac::Key> =

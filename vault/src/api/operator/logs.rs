@@ -5,24 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_agent::log_broker::{Answer, Broker, Wish};
+use coffer_agent::{LINE_KIB_MAX, LogLine, Range, Wanted};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::{Node, Role};
 use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_manager::client::peers;
+use coffer_os::clock;
 use coffer_proto::v1::{LogStream, LogsChunk, LogsRequest};
+use coffer_runner::output::Stream as TaskStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::agent::log_broker::{Answer, Broker, Wish};
-use crate::agent::{LINE_KIB_MAX, LogLine, Range, Wanted};
-use crate::client::peers;
-use crate::manager::Manager;
 use crate::node::Output;
-use crate::os::clock;
-use crate::runner::output::Stream as TaskStream;
 
 /// Lines that wait for a slow reader in each of two queues; the rings keep the rest.
 const LINES_WAITING_MAX: usize = 32;

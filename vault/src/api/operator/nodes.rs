@@ -5,15 +5,15 @@ use std::sync::Arc;
 use coffer_core::command::Action;
 use coffer_core::labels::Labels;
 use coffer_core::node::{Availability, Confirmed, Node, Role, is_one_word};
+use coffer_manager::Reenrolled;
 use coffer_proto::v1;
 use coffer_proto::v1::nodes_server::Nodes;
+use coffer_raft::View;
 use tonic::{Request, Response, Status};
 
 use super::tokens;
 use crate::api::{convert, errors};
-use crate::manager::Reenrolled;
 use crate::node::{Daemon, NodeChange};
-use crate::raft::View;
 
 /// The node that a reference names.
 pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Node>, Status> {

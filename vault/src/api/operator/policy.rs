@@ -5,6 +5,8 @@ use coffer_core::command::Action;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::SUBJECT_BINDINGS_MAX;
 use coffer_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
+use coffer_manager::{Manager, RequestContext};
+use coffer_os::entropy;
 use coffer_proto::v1;
 use coffer_proto::v1::policy_server::Policy;
 use tonic::{Request, Response, Status};
@@ -12,9 +14,7 @@ use tonic::{Request, Response, Status};
 use super::subjects::{end_to, invalid, name_from};
 use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
-use crate::manager::{Manager, RequestContext};
 use crate::node::Daemon;
-use crate::os::entropy;
 
 #[tonic::async_trait]
 impl Policy for Daemon {

@@ -9,6 +9,8 @@ use coffer_core::feature::{self, PIPELINES};
 use coffer_core::id::ObjectId;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_manager::{CallError, Manager, RequestContext};
+use coffer_os::entropy;
 use coffer_proto::v1;
 use coffer_proto::v1::requests_server::Requests;
 use tonic::{Request, Response, Status};
@@ -17,9 +19,7 @@ use super::policy::effect_to;
 use super::subjects::{binding_to, invalid};
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
-use crate::manager::{CallError, Manager, RequestContext};
 use crate::node::Daemon;
-use crate::os::entropy;
 
 /// Of those who could approve a request, so many are named.
 const APPROVERS_SHOWN: usize = 5;

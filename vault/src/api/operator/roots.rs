@@ -6,6 +6,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::root::Change;
 use coffer_core::state::State;
+use coffer_manager::{Brought, BroughtError, Manager, RootError, RootWanted, parse_external_cas};
 use coffer_pki::rotation::{Manner, Outlook, Phase};
 use coffer_pki::token::RootDigest;
 use coffer_pki::url::HttpsUrl;
@@ -16,7 +17,6 @@ use zeroize::Zeroizing;
 
 use crate::api::admission::{Answers, Reader};
 use crate::api::{convert, errors};
-use crate::manager::{Brought, BroughtError, Manager, RootError, RootWanted, parse_external_cas};
 use crate::node::Daemon;
 
 /// Nodes that are named of those that a rotation waits for.

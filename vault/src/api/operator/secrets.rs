@@ -12,6 +12,8 @@ use coffer_core::seal::Plaintext;
 use coffer_core::state::State;
 use coffer_core::template;
 use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
+use coffer_manager::controllers::secret_drivers;
+use coffer_manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers, RequestContext};
 use coffer_proto::v1;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
@@ -20,8 +22,6 @@ use super::holders;
 use crate::api::convert::{self, Denied, needed, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
-use crate::controllers::secret_drivers;
-use crate::manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers, RequestContext};
 use crate::node::Daemon;
 
 /// The answer of a call that only changes something.
@@ -117,7 +117,7 @@ async fn fetch(
     // It is taken over again, and wiped there.
     fetched
         .map(|value| value.expose().to_vec())
-        .map_err(|error| Status::unknown(crate::os::error_chain::chain(&error)))
+        .map_err(|error| Status::unknown(coffer_os::error_chain::chain(&error)))
 }
 
 /// What a reference names, if the caller may write it. Asked before a plugin is, and before a value is compared.

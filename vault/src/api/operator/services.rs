@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::state::State;
 use coffer_core::task::Task;
+use coffer_manager::{CallError, Changed};
 use coffer_proto::v1::services_server::Services;
 use coffer_proto::v1::{
     ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
@@ -20,7 +21,6 @@ use super::{holders, logs, nodes, specs};
 use crate::api::admission::{Answers, Reader};
 use crate::api::convert;
 use crate::api::errors::OrStatus as _;
-use crate::manager::{CallError, Changed};
 use crate::node::Daemon;
 
 fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<ChangeResponse>, Status> {

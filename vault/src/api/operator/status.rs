@@ -1,6 +1,7 @@
 //! What `coffer status` shows: what all managers know that answer, so that each shows the same. It answers without a
 //! majority, too.
 
+use coffer_agent::worker::Worker;
 use coffer_core::access::{Kind, Verb};
 use coffer_core::backups::Backups;
 use coffer_core::clocks::Difference;
@@ -8,16 +9,15 @@ use coffer_core::cluster::Cluster;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_manager::admission::certificate_lifetime_secs;
+use coffer_manager::controller_status::ControllerStatus;
+use coffer_manager::{Manager, own_certificate};
 use coffer_proto::v1;
+use coffer_storage::watch::DiskState;
 
-use crate::agent::worker::Worker;
 use crate::api::admission::Reader;
 use crate::api::convert::HIDDEN;
-use crate::manager::admission::certificate_lifetime_secs;
-use crate::manager::controller_status::ControllerStatus;
-use crate::manager::{Manager, own_certificate};
 use crate::metrics::cluster_health::{ClusterHealth, Seen};
-use crate::storage::watch::DiskState;
 
 /// The screen of a locked manager: who it is stands on the disk that is locked.
 pub(in crate::api) fn locked() -> v1::StatusResponse {

@@ -10,13 +10,13 @@ use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::GROUP_CHANGE_MAX;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_os::entropy;
 use coffer_pki::ssh::Fingerprint;
 use coffer_proto::v1;
 use tonic::Status;
 
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
-use crate::os::entropy;
 
 pub(super) fn invalid(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())

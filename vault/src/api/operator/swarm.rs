@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, Need, Verb};
 use coffer_core::command::Action;
 use coffer_core::feature;
 use coffer_core::node::Role;
 use coffer_core::settings::SettingsChange;
+use coffer_manager::{Locked, Manager, UnlockKeys};
 use coffer_proto::v1::swarm_server::Swarm;
 use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, AwaitLockRequest, AwaitLockResponse,
@@ -17,18 +19,16 @@ use coffer_proto::v1::{
     StatusResponse, SwarmSettings, UnlockKeyRequest, UnlockKeyResponse, UnlockRequest,
     UnlockResponse, UpdateSwarmRequest, UpdateSwarmResponse,
 };
+use coffer_raft::{Freshness, View};
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
-use crate::agent::volumes::Volumes;
 use crate::api::admission::{Answers, Reader};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
-use crate::manager::{self, Locked, Manager, UnlockKeys};
 use crate::node::port::Addresses;
 use crate::node::{Asked, CallError, Daemon, Prospect};
-use crate::raft::{Freshness, View};
 
 /// Stands in place of the managers' token unless root asks.
 const MANAGER_WITHHELD: &str =
@@ -249,7 +249,7 @@ impl Swarm for Daemon {
                 return would_change(&manager, &context, Some("change autolock")).await;
             }
             let known = feature::permit(feature::SETTINGS, manager.consensus().level());
-            known.map_err(manager::CallError::from)?;
+            known.map_err(coffer_manager::CallError::from)?;
             return would_change(&manager, &context, Some("change the settings of the swarm"))
                 .await;
         }
@@ -357,7 +357,7 @@ impl Swarm for Daemon {
 /// The answer to a dry run. `roots` is what of it only root may do.
 pub(in crate::api) async fn would_change<T: Default>(
     manager: &Manager,
-    context: &manager::RequestContext,
+    context: &coffer_manager::RequestContext,
     roots: Option<&str>,
 ) -> Result<Response<T>, Status> {
     manager.require_writable().await?;

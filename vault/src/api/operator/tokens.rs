@@ -3,12 +3,12 @@
 use coffer_core::node::Role;
 use coffer_core::time::Timestamp;
 use coffer_core::token::{Standing, Token};
+use coffer_manager::{TokenRefused, TokenWanted};
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
 
 use crate::api::{convert, errors};
-use crate::manager::{TokenRefused, TokenWanted};
 use crate::node::Daemon;
 
 #[tonic::async_trait]

@@ -9,19 +9,19 @@ use coffer_core::access::{
 use coffer_core::command::Action;
 use coffer_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
 use coffer_core::time::Timestamp;
+use coffer_manager::{Manager, RequestContext};
+use coffer_os::entropy;
 use coffer_pki::access_token::{AccessToken, ENTROPY_BYTES};
 use coffer_pki::jwt::{self, KeySet};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
 use coffer_proto::v1::add_login_request::Way;
+use coffer_tls::to_issuer;
 use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::login;
 use super::subjects::{binding_from, change_of, end_from, invalid, issuer_name_from, token_to};
-use crate::manager::{Manager, RequestContext};
-use crate::os::entropy;
-use crate::tls::to_issuer;
 
 pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
     let v1::SetIssuerRequest { issuer, keys } = request;

@@ -5,6 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use coffer_core::cluster::Cluster;
+use coffer_manager::{AccessError, Manager};
+use coffer_os::clock;
+use coffer_os::error_chain::chain;
 use coffer_pki::login::{LIFETIME_SECS, SERVER_NAME};
 use coffer_pki::pem::pem_to_der;
 use parking_lot::Mutex;
@@ -12,11 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::manager::{AccessError, Manager};
 use crate::node::Daemon;
-use crate::os::clock;
-use crate::os::error_chain::chain;
-use crate::tls;
 
 /// The certificates of this manager.
 pub(super) struct Certificates {
@@ -77,7 +76,7 @@ fn issue(
     let (key, own) = issued.inspect_err(said).ok()?;
     let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();
     let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
-    CertifiedKey::from_der(all, key.into(), &tls::provider()).ok().map(Arc::new)
+    CertifiedKey::from_der(all, key.into(), &coffer_tls::provider()).ok().map(Arc::new)
 }
 
 impl ResolvesServerCert for Certificates {

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_manager::meters::Meters;
+use coffer_os::clock;
 use coffer_pki::client::ClientCertificate;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::files::Present;
-use crate::manager::meters::Meters;
-use crate::os::clock;
 
 /// Between two looks at the files, and at the time.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -17,7 +17,6 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 
 use super::RemoteError;
-use crate::tls;
 
 /// A file may be written twice within one tick of its file system's clock, the slowest of which has two seconds. So it is
 /// read once more after that.
@@ -91,7 +90,7 @@ impl TlsFiles {
             return Err(RemoteError::CaEnded { path: self.ca.clone() });
         }
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider())
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), coffer_tls::provider())
                 .build()?;
         Ok(Ca { verifier, end_secs })
     }
@@ -100,7 +99,7 @@ impl TlsFiles {
     fn read_pair(&self) -> Result<Arc<CertifiedKey>, RemoteError> {
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|_| wrong(&self.key, "a key"))?;
-        Ok(Arc::new(CertifiedKey::from_der(chain, key, &tls::provider())?))
+        Ok(Arc::new(CertifiedKey::from_der(chain, key, &coffer_tls::provider())?))
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use coffer_core::access::Rights;
 use coffer_core::places::LimitKey;
+use coffer_os::error_chain::chain;
 use coffer_pki::client::ClientCertificate;
 use coffer_pki::public::KeyDigest;
 use rustls::pki_types::CertificateDer;
@@ -16,7 +17,6 @@ use super::client::{Client, LOOK_EVERY, Refused};
 use super::files::Present;
 use crate::api::listener::Proof;
 use crate::node::Daemon;
-use crate::os::error_chain::chain;
 
 /// A session that was just made on another manager is waited for so long.
 const NEWS_PATIENCE: Duration = Duration::from_secs(2);

@@ -97,10 +97,10 @@ fn a_lone_manager_tells_of_its_backups_and_of_its_root() {
 /// Has the cluster go over to a root of ours.
 #[track_caller]
 fn bring_root_that_ends_in(node: &Node, days: u64) {
-    let random = coffer_daemon::os::entropy::source();
+    let random = coffer_os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     let key = SigningKey::parse(document.expose(), &random).unwrap();
-    let now_secs = coffer_daemon::os::clock::now().secs() - (3_650 - days) * 86_400;
+    let now_secs = coffer_os::clock::now().secs() - (3_650 - days) * 86_400;
     let plan = RootPlan { cluster: "ours", generation: 1, now_secs, serial: [7; 20] };
     let (certificate, secret) = (node.scratch().path("root.pem"), node.scratch().path("root.key"));
     fs::write(&certificate, issue_root(&plan, &key).unwrap()).unwrap();

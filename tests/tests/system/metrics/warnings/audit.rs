@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
+use coffer_audit::{Audit, Filter, Record, Settings, Span};
 use coffer_core::access::Call;
 use coffer_core::audit::{DAY_SECS, Log};
-use coffer_daemon::audit::{Audit, Filter, Record, Settings, Span};
-use coffer_daemon::manager::Files;
-use coffer_daemon::storage::log::LogKey;
+use coffer_manager::Files;
+use coffer_storage::log::LogKey;
 use coffer_tests::cluster::id;
 use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, faketime, wait_until};
@@ -46,12 +46,8 @@ fn go_to_day(all: &[Watched<'_>], day: i64) {
 fn as_root(node: &Node, keep_secs: u64) -> Audit {
     let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
-    coffer_daemon::manager::audit::open(
-        &files.folder,
-        &key,
-        Settings { keep_secs, ..Settings::default() },
-    )
-    .unwrap()
+    coffer_manager::audit::open(&files.folder, &key, Settings { keep_secs, ..Settings::default() })
+        .unwrap()
 }
 
 /// Writes the changes anew, as a chain that is whole, with every removal blamed on somebody else. Puts older reads back, and

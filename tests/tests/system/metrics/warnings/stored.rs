@@ -11,7 +11,7 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// A server's certificate of a year, in PEM behind its key, with so much time left.
 fn with_left(left: Duration) -> String {
-    let now = Duration::from_secs(coffer_daemon::os::clock::now().secs());
+    let now = Duration::from_secs(coffer_os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (moment(now + left - 365 * DAY), moment(now + left));

@@ -1,13 +1,12 @@
 //! What is asked for around a container, in the words of a stock engine.
 
 use coffer_core::service::{self, ContainerOptions, Source};
+use coffer_manager::client::wire::port_to;
 use coffer_proto::swarmkit::{
     Annotations, BindOptions, ContainerSpec, DnsConfig, Driver, Endpoint, EngineUlimit, Flag,
     Mount, Network, NetworkAttachment, NetworkSpec, ResourceRequirements, Resources, TmpfsOptions,
     VolumeOptions,
 };
-
-use crate::client::wire::port_to;
 
 /// Docker's numbers for how mounts of the node come to a container.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];

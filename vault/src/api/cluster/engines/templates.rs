@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coffer_agent::filling::{FillError, Filler, Here, Part, Recipient};
+use coffer_agent::{Value, Values};
 use coffer_core::assignment::{Assignment, ValueKey};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::task::TaskState;
 use coffer_core::versioned::Class;
+use coffer_manager::Manager;
+use coffer_os::error_chain::chain;
 use coffer_proto::swarmkit::{ContainerSpec, ValueReference};
 
-use crate::agent::filling::{FillError, Filler, Here, Part, Recipient};
-use crate::agent::{Value, Values};
 use crate::api::cluster::task_message::wire_id;
-use crate::manager::Manager;
-use crate::os::error_chain::chain;
 
 /// The results of a task's templated secrets and configs, by their class and ID.
 pub(in crate::api) type Filled = BTreeMap<(Class, String), Value>;

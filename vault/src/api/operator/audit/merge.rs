@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coffer_core::audit::Log;
 use coffer_core::time::Timestamp;
+use coffer_manager::client::audit::{OPENS, PAGE_RECORDS_MAX};
 use coffer_proto::v1;
 use coffer_proto::v1::audit_answer::Answer;
 use futures_util::future::join_all;
@@ -14,7 +15,6 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::nodes::{Holder, Nodes};
-use crate::client::audit::{OPENS, PAGE_RECORDS_MAX};
 
 /// Records that wait in all logs together, unless there are very many logs.
 const BUFFERED: u32 = 4_096;

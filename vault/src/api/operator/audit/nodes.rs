@@ -7,14 +7,14 @@ use std::time::Duration;
 use coffer_core::id::NodeId;
 use coffer_core::node::Role;
 use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_manager::client::audit::{Files, OPENS, Relay, as_open};
+use coffer_manager::client::peers;
 use coffer_proto::v1;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use crate::api::admission::Reader;
-use crate::client::audit::{Files, OPENS, Relay, as_open};
-use crate::client::peers;
-use crate::manager::Manager;
 
 /// Names the node that is asked.
 pub(super) const SELF: &str = "self";
@@ -61,7 +61,7 @@ impl Nodes {
         let (id, state) = (self.manager().map(Manager::node_id), self.state());
         let hostname = id
             .and_then(|id| state.node(id))
-            .map_or_else(crate::os::hostname, |node| node.hostname.clone());
+            .map_or_else(coffer_os::hostname, |node| node.hostname.clone());
         let others = state.nodes().filter(|node| Some(node.id) != id && node.engine.is_none());
         let others = others.map(|node| Holder {
             id: Some(node.id),

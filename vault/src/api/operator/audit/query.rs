@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coffer_audit::OPEN_CALL;
 use coffer_core::access::{CALLS, Kind, Verb};
 use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::service::Service;
+use coffer_manager::client::audit::OPENS;
+use coffer_manager::client::peers::line;
+use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_answer::Answer;
 use tokio::sync::mpsc;
@@ -17,10 +21,6 @@ use tonic::Status;
 use super::merge::{Merge, Source};
 use super::names::{Names, rights};
 use super::nodes::{Holder, Nodes, SELF};
-use crate::audit::OPEN_CALL;
-use crate::client::audit::OPENS;
-use crate::client::peers::line;
-use crate::os::clock;
 
 /// Between two looks for new records.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);

@@ -10,7 +10,12 @@ use coffer_core::node::Node;
 use coffer_core::seal::Kind;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_manager::audit::{checkpoint, published};
+use coffer_manager::client::peers;
+use coffer_manager::{AccessError, CallError, Manager};
+use coffer_os::error_chain::chain;
 use coffer_proto::v1;
+use coffer_raft::audit_report_from;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -18,11 +23,6 @@ use tonic::{Code, Status};
 use super::nodes::reason;
 use crate::api::cluster::audit::check;
 use crate::api::convert::nanos;
-use crate::client::peers;
-use crate::manager::audit::{checkpoint, published};
-use crate::manager::{AccessError, CallError, Manager};
-use crate::os::error_chain::chain;
-use crate::raft::audit_report_from;
 
 /// Lines of one call.
 const CHECKPOINTS_MAX: usize = 1_000;

@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use coffer_os::clock;
+use coffer_pki::Credentials;
+use coffer_testkit::TestFolder;
 
 use super::*;
-use crate::os::clock;
-use crate::testing::{self, TestFolder};
-use crate::tls::Credentials;
 
 /// As editors and scripts do it, and never the same file again.
 fn put(folder: &TestFolder, name: &str, text: &str) {
@@ -27,8 +27,8 @@ fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
 
 #[test]
 fn the_ca_counts_at_once_and_the_certificate_once_it_has_its_key() {
-    let (folder, now_secs) = (testing::folder(), clock::now().secs());
-    let (old, new) = (testing::credentials("old"), testing::credentials("new"));
+    let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
+    let (old, new) = (coffer_testkit::credentials("old"), coffer_testkit::credentials("new"));
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
     for (name, text) in [("ca", &old.roots), ("cert", &old.chain), ("key", &key_pem(&old))] {
         put(&folder, name, text);
@@ -58,8 +58,8 @@ fn the_ca_counts_at_once_and_the_certificate_once_it_has_its_key() {
 
 #[test]
 fn a_ca_that_has_ended_lets_nobody_in() {
-    let (folder, now_secs) = (testing::folder(), clock::now().secs());
-    let own = testing::credentials("own");
+    let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
+    let own = coffer_testkit::credentials("own");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
     for (name, text) in [("ca", &own.roots), ("cert", &own.chain), ("key", &key_pem(&own))] {
         put(&folder, name, text);

@@ -1,0 +1,184 @@
+//! A worker's tasks, from the worker's side: what it is given, and what it says of them.
+
+use std::sync::Arc;
+
+use coffer_core::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::command::TaskReport;
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::task::TaskState;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::Class;
+use coffer_core::volume::VolumeReport;
+use coffer_manager::client::wire::{nanos_of, port_to};
+use coffer_memory::Guarded;
+use coffer_proto::swarmkit::assignment::Item;
+use coffer_proto::swarmkit::assignment_change::AssignmentAction;
+use coffer_proto::swarmkit::assignments_message::Type;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit::{self, AssignedValue};
+use coffer_raft::encode_volume_report;
+use coffer_service_spec::message::task_of_bytes;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use super::Value;
+
+/// One part of what a manager says. `None`: it is over.
+pub struct AssignmentUpdate {
+    /// What was said before counts no more.
+    pub is_whole: bool,
+    pub tasks: Vec<(TaskId, Option<Assignment>)>,
+    pub values: Vec<(ValueKey, Option<Value>)>,
+    /// The next part belongs to this one.
+    pub goes_on: bool,
+}
+
+/// All that a manager says of this node's tasks.
+pub struct Assignments {
+    stream: Streaming<swarmkit::AssignmentsMessage>,
+    /// What the next message has to build on.
+    reached: String,
+}
+
+impl Assignments {
+    pub fn new(stream: Streaming<swarmkit::AssignmentsMessage>) -> Self {
+        Self { stream, reached: String::new() }
+    }
+
+    /// Waits for the next part.
+    pub async fn next(&mut self) -> Result<AssignmentUpdate, Status> {
+        let message = self.stream.message().await?;
+        let message =
+            message.ok_or_else(|| Status::unavailable("the manager ended the session"))?;
+        let is_whole = message.r#type() == Type::Complete;
+        if !is_whole && message.applies_to != self.reached {
+            return Err(Status::data_loss("something that the manager said got lost"));
+        }
+        self.reached = message.results_in;
+        let goes_on = message.coffer_goes_on;
+        let mut given =
+            AssignmentUpdate { is_whole, tasks: Vec::new(), values: Vec::new(), goes_on };
+        for change in message.changes {
+            let is_there = change.action() == AssignmentAction::Update;
+            let (class, value) = match change.assignment.unwrap_or_default().item {
+                None => return Err(garbled()),
+                Some(Item::Task(task)) => {
+                    let id = TaskId::parse(&task.id).map_err(|_| garbled())?;
+                    let task = is_there.then(|| assignment_from(&task)).transpose()?;
+                    given.tasks.push((id, task));
+                    continue;
+                }
+                Some(Item::Secret(value)) => (Class::Secret, value),
+                Some(Item::Config(value)) => (Class::Config, value),
+            };
+            given.values.push(value_from(class, value, is_there)?);
+        }
+        Ok(given)
+    }
+}
+
+fn garbled() -> Status {
+    Status::internal("what the manager says of tasks does not read")
+}
+
+fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
+    let state = |number| TaskState::from_number(number).ok_or_else(garbled);
+    let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
+    // A newer manager may want what this version does not know: the task is refused, and no other.
+    let spec = spec.and_then(|bytes| task_of_bytes(bytes).ok()).map(Arc::new);
+    let about = task.service_annotations.clone().unwrap_or_default();
+    let (service_name, slot) = (about.name, task.slot);
+    let known = ServiceId::parse(&task.service_id).ok().zip(Labels::parse(about.labels).ok());
+    let team = task.coffer_team.clone();
+    let facts = known.map(|(service, labels)| Facts { service, service_name, labels, slot, team });
+    let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
+    Ok(Assignment {
+        spec,
+        facts: facts.map(Arc::new),
+        desired: state(task.desired_state)?,
+        reached: state(task.status.as_ref().map_or(0, |status| status.state))?,
+        versions: versions.collect(),
+        seen: task.coffer_seen,
+    })
+}
+
+fn value_from(
+    class: Class,
+    value: AssignedValue,
+    is_there: bool,
+) -> Result<(ValueKey, Option<Value>), Status> {
+    let (object, version) = value.id.split_once(".v").ok_or_else(garbled)?;
+    let object = ObjectId::parse(object).map_err(|_| garbled())?;
+    let version = version.parse().map_err(|_| garbled())?;
+    let key = ValueKey { class, object, version };
+    if !is_there {
+        return Ok((key, None));
+    }
+    // The message's own buffer is wiped when it is freed.
+    let swarmkit::ValueSpec { data, templating } = value.spec.unwrap_or_default();
+    let is_template = templating.is_some();
+    let content = Guarded::filled(data.len(), |bytes| bytes.copy_from_slice(&data));
+    let content = content.map_err(|error| Status::resource_exhausted(error.to_string()))?;
+    let at = value.meta.unwrap_or_default().created_at;
+    let created_at = Timestamp::from_nanos(nanos_of(at));
+    Ok((key, Some(Value { created_at, is_template, content: Arc::new(content) })))
+}
+
+/// The way to say how tasks do, within one session.
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    pub(crate) client: DispatcherClient<Channel>,
+    pub(crate) session_id: String,
+}
+
+impl Reporter {
+    pub(crate) async fn report(&mut self, reports: &[TaskReport]) -> Result<(), Status> {
+        let updates = reports.iter().map(update_to).collect();
+        let session_id = self.session_id.clone();
+        let request =
+            swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None };
+        self.client.update_task_status(request).await.map(drop)
+    }
+
+    /// Returns the volumes whose consumers this node may restart now.
+    pub(crate) async fn report_volumes(
+        &mut self,
+        report: &VolumeReport,
+    ) -> Result<Vec<String>, Status> {
+        let request = swarmkit::UpdateTaskStatusRequest {
+            session_id: self.session_id.clone(),
+            updates: Vec::new(),
+            coffer_volumes: Some(encode_volume_report(report)),
+        };
+        Ok(self.client.update_task_status(request).await?.into_inner().coffer_restart_turns)
+    }
+}
+
+fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
+    let status = &report.status;
+    let (held, container) = (report.held.iter().flatten(), status.container.as_ref());
+    // With the container comes an exit code: an end without one must not be taken for a good one.
+    let is_told = status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
+    swarmkit::TaskStatusUpdate {
+        task_id: report.task.to_string(),
+        status: Some(swarmkit::TaskStatus {
+            state: status.state.number(),
+            err: status.error.clone(),
+            container: is_told.then(|| swarmkit::ContainerStatus {
+                container_id: container.map_or_else(String::new, |known| known.id.clone()),
+                exit_code: status.exit_code.unwrap_or(0),
+            }),
+            port_status: container.map(|known| swarmkit::PortStatus {
+                ports: known.ports.iter().copied().map(port_to).collect(),
+            }),
+        }),
+        coffer_held: held
+            .map(|held| swarmkit::HeldVersion {
+                object: held.object.to_string(),
+                version: held.version,
+            })
+            .collect(),
+        coffer_seen: report.seen,
+    }
+}

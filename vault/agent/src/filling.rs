@@ -1,0 +1,257 @@
+//! What one task sees where its service wrote a template: in its secrets and configs, its environment, its host name.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::env::consts::{ARCH, OS};
+use std::sync::Arc;
+
+use coffer_core::assignment::Facts;
+use coffer_core::id::TaskId;
+use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_core::template::{self, Asked, Effort, Subject, Template, TemplateError};
+use coffer_core::versioned::Class;
+use coffer_memory::{GuardError, Guarded};
+use coffer_os::simulation::blocking_or_never;
+use ring::digest::{Context, SHA256};
+use tokio::sync::Semaphore;
+
+use super::work::Value;
+
+/// This node, as templates name it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Here {
+    pub node_id: String,
+    pub hostname: String,
+}
+
+/// Why something was not filled in.
+#[derive(Debug, thiserror::Error)]
+pub enum FillError {
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error("the managers say too little of the task to fill in templates: upgrade them")]
+    Unknown,
+    #[error("what a template gives for a {class} has less than {end} bytes")]
+    Long { class: Class, end: usize },
+    #[error("no memory for what a template gives")]
+    Memory(#[from] GuardError),
+}
+
+/// A file that the task was granted, in the version that it is to have.
+pub struct Part<'a> {
+    /// Where it stands among all that the task was granted.
+    pub position: usize,
+    pub grant: &'a Grant,
+    pub version: u32,
+    pub value: &'a Value,
+}
+
+/// What the task sees of it.
+pub struct Filled {
+    pub value: Value,
+    /// Another number for other versions of what the template names.
+    pub blend: u64,
+}
+
+/// The task and the node that templates are filled in for.
+#[derive(Clone)]
+pub struct Recipient {
+    pub task: TaskId,
+    pub spec: Arc<TaskSpec>,
+    pub facts: Option<Arc<Facts>>,
+    pub here: Here,
+    /// The operating system and architecture, if they are not this machine's.
+    pub platform: Option<(String, String)>,
+}
+
+/// Fills in templates for a recipient, within one allowance of work.
+pub struct Filler<'a> {
+    of: &'a Recipient,
+    work: Effort,
+    /// The task's variables by name, once a template asks for one.
+    env: OnceCell<BTreeMap<&'a str, &'a str>>,
+}
+
+impl Recipient {
+    pub(crate) fn filler(&self, work: Effort) -> Filler<'_> {
+        Filler { of: self, work, env: OnceCell::new() }
+    }
+
+    /// Runs `fill`, and repeats it on another thread if its templates turn out to be expensive.
+    ///
+    /// Expensive templates run one at a time. So together they take one core and the memory of
+    /// one, and they delay nothing but each other.
+    pub async fn fill<T: Send + 'static>(
+        self,
+        fill: impl Fn(&Filler<'_>) -> T + Send + 'static,
+    ) -> T {
+        static EXPENSIVE: Semaphore = Semaphore::const_new(1);
+        {
+            let quick = self.filler(Effort::quick());
+            let filled = fill(&quick);
+            if !quick.work.is_exhausted() {
+                return filled;
+            }
+        }
+        let turn = EXPENSIVE.acquire().await;
+        blocking_or_never(move || {
+            let _turn = turn;
+            fill(&self.filler(Effort::default()))
+        })
+        .await
+    }
+}
+
+impl Filler<'_> {
+    pub fn spec(&self) -> &TaskSpec {
+        &self.of.spec
+    }
+
+    fn subject(&self) -> Result<Subject<'_>, FillError> {
+        let Recipient { task, facts, here, platform, .. } = self.of;
+        let (os, architecture) = platform.as_ref().map_or((OS, ARCH), |(os, arch)| (os, arch));
+        Ok(Subject {
+            task: *task,
+            facts: facts.as_deref().ok_or(FillError::Unknown)?,
+            node_id: &here.node_id,
+            hostname: &here.hostname,
+            os,
+            architecture,
+        })
+    }
+
+    /// A text that is no secret.
+    pub fn text(&self, text: &str) -> Result<String, FillError> {
+        // Most are no templates, and an older manager says nothing of the task.
+        if !text.contains("{{") {
+            return Ok(text.to_owned());
+        }
+        Ok(template::fill_text(text, &self.subject()?, &self.work)?)
+    }
+
+    /// The environment: templates are behind the equals signs.
+    pub fn env(&self) -> Result<Vec<String>, FillError> {
+        let entry = |entry: &String| {
+            let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
+            Ok(format!("{name}={}", self.text(value)?))
+        };
+        self.of.spec.env.iter().map(entry).collect()
+    }
+
+    /// A value as the task sees it, which has `all` of these. It is as new as the newest that it was made of.
+    pub fn value(
+        &self,
+        class: Class,
+        value: &Value,
+        all: &[Part<'_>],
+    ) -> Result<Filled, FillError> {
+        if !value.is_template {
+            return Ok(Filled { value: value.clone(), blend: 0 });
+        }
+        let (mut created_at, mut blend) = (value.created_at, Context::new(&SHA256));
+        // The last of the same name counts.
+        let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
+        let mut answer = |asked: Asked, name: &str| match asked {
+            Asked::Value(class) => {
+                let is_it = |part: &&Part<'_>| {
+                    (part.grant.class, part.grant.target.as_str()) == (class, name)
+                };
+                let part = all.iter().find(is_it)?;
+                created_at = created_at.max(part.value.created_at);
+                blend.update(part.grant.object.as_str().as_bytes());
+                blend.update(&part.version.to_le_bytes());
+                Some(part.value.content.expose().to_vec())
+            }
+            Asked::Variable => self.env.get_or_init(env).get(name).map(|value| (*value).into()),
+        };
+        let template = Template::parse_within(value.content.expose(), &self.work)?;
+        // Buffers that this goes through are wiped when they are freed.
+        let filled = template.fill(&self.subject()?, Some(&mut answer), &self.work)?;
+        let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
+        if filled.len() >= end {
+            return Err(FillError::Long { class, end });
+        }
+        let content = Guarded::filled(filled.len(), |room| room.copy_from_slice(&filled))?;
+        let value = Value { created_at, is_template: false, content: Arc::new(content) };
+        let blend = blend.finish();
+        let blend = blend.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
+        Ok(Filled { value, blend })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::id::{ObjectId, ServiceId};
+    use coffer_core::labels::Labels;
+    use coffer_core::name::{SecretName, Target};
+    use coffer_core::service::Purpose;
+    use coffer_core::time::Timestamp;
+    use coffer_core::versioned::{VersionLabel, VersionRef};
+
+    use super::*;
+
+    fn value(text: &str, secs: u64, is_template: bool) -> Value {
+        let content = Guarded::filled(text.len(), |room| room.copy_from_slice(text.as_bytes()));
+        let created_at = Timestamp::from_nanos(secs * 1_000_000_000);
+        Value { created_at, is_template, content: Arc::new(content.unwrap()) }
+    }
+
+    fn grant(class: Class, target: &str) -> Grant {
+        Grant {
+            class,
+            object: ObjectId::from_entropy([1; 17]),
+            name: SecretName::parse("db").unwrap(),
+            target: Target::parse(target).unwrap(),
+            version: VersionRef::Label(VersionLabel::current()),
+            uid: None,
+            gid: None,
+            mode: 0o444,
+            purpose: Purpose::File,
+            variable: None,
+        }
+    }
+
+    #[test]
+    fn a_config_is_made_of_secrets_and_is_as_new_as_the_newest() {
+        let spec = TaskSpec {
+            env: vec!["AT=a".into(), "AT=db.internal".into(), "HOST={{.Node.Hostname}}-1".into()],
+            ..TaskSpec::default()
+        };
+        let labels = Labels::parse(BTreeMap::new()).unwrap();
+        let service = ServiceId::from_entropy([4; 17]);
+        let facts =
+            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
+        let here = Here { node_id: "n".to_owned(), hostname: "one".to_owned() };
+        let task = TaskId::from_entropy([5; 17]);
+        let (spec, facts) = (Arc::new(spec), Some(Arc::new(facts)));
+        let recipient = Recipient { task, spec, facts, here, platform: None };
+        let filler = recipient.filler(Effort::default());
+        let (password, plain) = (grant(Class::Secret, "password"), grant(Class::Config, "plain"));
+        let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
+        let all = |version| {
+            let password = Part { position: 0, grant: &password, version, value: &values[0] };
+            [password, Part { position: 1, grant: &plain, version: 1, value: &values[1] }]
+        };
+        let text = "{{env \"AT\"}} {{secret \"password\"}} {{config \"plain\"}}{{env \"NO\"}}";
+        let filled =
+            |version| filler.value(Class::Config, &value(text, 5, true), &all(version)).unwrap();
+        let first = filled(1);
+        assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
+        assert_eq!(first.value.created_at, Timestamp::from_nanos(7_000_000_000));
+        assert_eq!(first.blend, filled(1).blend, "the next daemon shows the same file");
+        assert_ne!(first.blend, filled(2).blend);
+        let missing =
+            filler.value(Class::Config, &value("{{config \"password\"}}", 5, true), &all(1));
+        let error = missing.err().unwrap().to_string();
+        assert_eq!(error, "line 1 of a template: no config of the task has this target");
+        let long = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
+        let long = filler.value(Class::Secret, &value(long, 5, true), &all(1));
+        assert!(matches!(long, Err(FillError::Long { end: SECRET_BYTES_END, .. })));
+        assert_eq!(filler.env().unwrap()[2], "HOST=one-1");
+        let unknown = Recipient { facts: None, ..recipient.clone() };
+        let unknown = unknown.filler(Effort::default());
+        assert!(matches!(unknown.env(), Err(FillError::Unknown)));
+        assert_eq!(unknown.text("as it is").unwrap(), "as it is");
+    }
+}

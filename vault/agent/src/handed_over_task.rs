@@ -1,0 +1,379 @@
+//! A task as it is left with the supervisor: everything that the next daemon needs to go on with it, and nothing that it would
+//! have to ask the cluster for.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+
+use coffer_core::assignment::{Facts, ValueKey};
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_core::template::Effort;
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::Class;
+use coffer_fusefs::{Alone, PidNamespace, SubtreeId};
+use coffer_memory::{Guarded, unseen};
+use coffer_proto::processes as wire;
+use coffer_proto::processes::task_files::Kind as FilesKind;
+use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
+use coffer_runner::{DecodeError, Ties, message};
+use coffer_service_spec::message::{task_from, task_to};
+
+use super::delivery::{DeliveredDirectory, FileBackend};
+use super::filling::{Here, Recipient};
+use super::task_files::{self, DeliveredFiles, Files};
+use super::task_versions::{FileVersions, TaskVersions};
+use super::work::Value;
+
+/// What the supervisor calls tasks, before their IDs.
+const KEY: &str = "task-";
+/// Descriptors of a task, before those of its files.
+const TIES: usize = 5;
+
+/// What is written down of a task.
+pub(super) struct Record {
+    pub spec: Arc<TaskSpec>,
+    pub facts: Option<Arc<Facts>>,
+    pub here: Here,
+    pub init_pid: u32,
+    /// The user that it was lent, and the group.
+    pub uid: u32,
+    pub versions: TaskVersions,
+    pub secrets: SavedBackend,
+    pub configs: Option<SavedBackend>,
+}
+
+/// Which kind of files they are, and what is needed to go on with them beside their descriptors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SavedBackend {
+    Shared(SubtreeId),
+    Alone { alone: Alone, key: [u8; 16], offered: u64 },
+    Memory,
+}
+
+impl SavedBackend {
+    pub(super) fn of(delivered: &DeliveredDirectory) -> Self {
+        match &delivered.backend {
+            FileBackend::Shared(_, id) => Self::Shared(*id),
+            FileBackend::Alone(own) => {
+                Self::Alone { alone: own.alone, key: own.key, offered: own.system().offered() }
+            }
+            FileBackend::Memory(_) => Self::Memory,
+        }
+    }
+
+    pub(super) fn subtree(self) -> Option<SubtreeId> {
+        match self {
+            Self::Shared(id) | Self::Alone { alone: Alone { id, .. }, .. } => Some(id),
+            Self::Memory => None,
+        }
+    }
+
+    /// How many descriptors it comes with.
+    fn descriptors(self) -> usize {
+        match self {
+            Self::Shared(_) => 0,
+            Self::Alone { .. } => 2,
+            Self::Memory => 1,
+        }
+    }
+
+    fn to_message(self) -> wire::TaskFiles {
+        let kind = match self {
+            Self::Shared(id) => FilesKind::Shared(id.number()),
+            Self::Alone { alone: Alone { id, uid, gid }, key, offered } => {
+                let (id, key) = (id.number(), key.to_vec());
+                FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered })
+            }
+            Self::Memory => FilesKind::Memory(wire::Nothing {}),
+        };
+        wire::TaskFiles { kind: Some(kind) }
+    }
+
+    fn of_message(message: wire::TaskFiles) -> Result<Self, DecodeError> {
+        let tree = |number: u64| SubtreeId::from_random(number.to_le_bytes());
+        Ok(match message.kind.ok_or(DecodeError)? {
+            FilesKind::Shared(id) => Self::Shared(tree(id)),
+            FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
+                let key = key.try_into().map_err(|_| DecodeError)?;
+                Self::Alone { alone: Alone { id: tree(id), uid, gid }, key, offered }
+            }
+            FilesKind::Memory(_) => Self::Memory,
+        })
+    }
+}
+
+/// A task that goes on without the daemon that started it, and sees its files again.
+pub struct HandedOverTask {
+    pub(super) id: TaskId,
+    pub(super) record: Record,
+    pub(super) ties: Ties,
+    pub(super) files: DeliveredFiles,
+}
+
+/// What a task sees.
+pub(super) struct VisibleFiles {
+    pub now: Files,
+    /// What it saw before, for who has that open still.
+    pub former: Option<Files>,
+    /// Who may open it.
+    pub namespace: PidNamespace,
+}
+
+/// A task that the supervisor kept, before its files are shown again.
+pub(super) struct SavedTask {
+    pub id: TaskId,
+    pub record: Record,
+    pub ties: Ties,
+    /// Those of its secrets, and of its configs.
+    pub descriptors: [Vec<OwnedFd>; 2],
+}
+
+impl Record {
+    /// The message behind its length, then the values: no more copies of them are made than this one.
+    fn encode(&self) -> Vec<u8> {
+        let TaskVersions { seen, files, is_healthy, unhealthy, values } = &self.versions;
+        let value = |(key, value): (&ValueKey, &Value)| wire::TaskValue {
+            class: u32::from(!key.class.is_secret()),
+            object: key.object.to_string(),
+            version: key.version,
+            created_at: value.created_at.nanos(),
+            is_template: value.is_template,
+            bytes: u64::try_from(value.content.expose().len()).unwrap_or(u64::MAX),
+        };
+        let message = message::encode(&wire::TaskRecord {
+            spec: Some(task_to(&self.spec)),
+            init_pid: self.init_pid,
+            uid: self.uid,
+            seen: *seen,
+            is_well: *is_healthy,
+            unwell: unhealthy.clone(),
+            facts: self.facts.as_deref().map(facts_to),
+            node_id: self.here.node_id.clone(),
+            hostname: self.here.hostname.clone(),
+            secrets: Some(self.secrets.to_message()),
+            configs: self.configs.map(SavedBackend::to_message),
+            wanted: files.iter().map(|file| file.shown.unwrap_or(0)).collect(),
+            // All have one, or none has.
+            former: files.iter().map_while(|file| file.former).collect(),
+            values: values.iter().map(value).collect(),
+        });
+        let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
+        let values = values.values().map(|value| value.content.expose());
+        [&length[..], &message].into_iter().chain(values).collect::<Vec<_>>().concat()
+    }
+
+    fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let (length, rest) = bytes.split_first_chunk().ok_or(DecodeError)?;
+        let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| DecodeError)?;
+        let (message, mut rest) = rest.split_at_checked(length).ok_or(DecodeError)?;
+        let message: wire::TaskRecord = message::decode(message)?;
+        let mut values = BTreeMap::new();
+        for value in message.values {
+            let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
+            let (bytes, others) = rest.split_at_checked(length).ok_or(DecodeError)?;
+            let (key, value) = value_of(&value, bytes)?;
+            values.insert(key, value);
+            rest = others;
+        }
+        let spec = task_from(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
+        let version = |all: &[u32], at: usize| all.get(at).copied().filter(|number| *number > 0);
+        let file = |(at, grant): (usize, &Grant)| {
+            let shown = version(&message.wanted, at);
+            let former = version(&message.former, at);
+            FileVersions { grant: grant.clone(), wanted: shown, shown, former }
+        };
+        let versions = TaskVersions {
+            seen: message.seen,
+            files: spec.grants.iter().enumerate().map(file).collect(),
+            is_healthy: message.is_well,
+            unhealthy: message.unwell,
+            values,
+        };
+        Ok(Self {
+            spec: Arc::new(spec),
+            facts: message.facts.map(facts_from).transpose()?.map(Arc::new),
+            here: Here { node_id: message.node_id, hostname: message.hostname },
+            init_pid: message.init_pid,
+            uid: message.uid,
+            versions,
+            secrets: SavedBackend::of_message(message.secrets.ok_or(DecodeError)?)?,
+            configs: message.configs.map(SavedBackend::of_message).transpose()?,
+        })
+    }
+
+    /// Leaves the task with the supervisor, as it is described here.
+    pub(super) fn keep(
+        &self,
+        supervisor: &SupervisorClient,
+        id: TaskId,
+        ties: &Ties,
+        files: &DeliveredFiles,
+    ) -> io::Result<()> {
+        let bytes = self.encode();
+        let record = match unseen::make(&bytes) {
+            // Off by default before Linux 6.5, where tasks have their secrets as such files anyway.
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                coffer_fusefs::ram::nameless_file(&bytes)
+            }
+            made => made,
+        }?;
+        let Ties { socket, stdout, stderr, namespace } = ties;
+        let mut all = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
+        all.extend(files.secrets.descriptors());
+        all.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
+        supervisor.keep(&key(id), &[], &all)
+    }
+}
+
+fn facts_to(facts: &Facts) -> wire::TaskFacts {
+    let Facts { service, service_name, labels, slot, team } = facts;
+    wire::TaskFacts {
+        team: team.clone(),
+        service: service.to_string(),
+        service_name: service_name.clone(),
+        labels: labels.as_map().clone(),
+        slot: *slot,
+    }
+}
+
+fn facts_from(facts: wire::TaskFacts) -> io::Result<Facts> {
+    let wire::TaskFacts { service, service_name, labels, slot, team } = facts;
+    let service = ServiceId::parse(&service).map_err(io::Error::other)?;
+    let labels = Labels::parse(labels).map_err(io::Error::other)?;
+    Ok(Facts { service, service_name, labels, slot, team })
+}
+
+fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
+    let class = if value.class == 0 { Class::Secret } else { Class::Config };
+    let object = ObjectId::parse(&value.object).map_err(io::Error::other)?;
+    let (version, is_template) = (value.version, value.is_template);
+    let created_at = Timestamp::from_nanos(value.created_at);
+    let content = Guarded::filled(bytes.len(), |room| room.copy_from_slice(bytes));
+    let content = Arc::new(content.map_err(io::Error::other)?);
+    Ok((ValueKey { class, object, version }, Value { created_at, is_template, content }))
+}
+
+fn key(id: TaskId) -> String {
+    format!("{KEY}{id}")
+}
+
+/// The task has ended.
+pub(super) fn forget(supervisor: &SupervisorClient, id: TaskId) {
+    supervisor.forget(&key(id));
+}
+
+impl SavedTask {
+    /// Reads what a daemon before this one left; nothing if it is no task.
+    pub(super) fn read(kept: SavedDescriptors) -> io::Result<Option<Self>> {
+        let Some(id) = kept.key.strip_prefix(KEY) else { return Ok(None) };
+        let id = TaskId::parse(id).map_err(io::Error::other)?;
+        let mut files = kept.files;
+        if files.len() < TIES {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut own = files.split_off(TIES);
+        let files: Result<[OwnedFd; TIES], _> = files.try_into();
+        let [record, socket, stdout, stderr, namespace] =
+            files.map_err(|_| io::ErrorKind::InvalidData)?;
+        let record = unseen::read(record.as_fd(), Record::decode)??;
+        let configs = own.split_off(record.secrets.descriptors().min(own.len()));
+        let ties = Ties { socket, stdout, stderr, namespace };
+        Ok(Some(Self { id, record, ties, descriptors: [own, configs] }))
+    }
+
+    /// Ends the task: with the last of its ties its helper ends it.
+    pub(super) fn end(self, supervisor: &SupervisorClient) {
+        tracing::warn!(task = %self.id, "an orphaned task is stopped");
+        forget(supervisor, self.id);
+    }
+
+    /// What the task sees, and who may open it.
+    pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
+        let Record { spec, uid, versions, facts, here, .. } = &self.record;
+        let (facts, here) = (facts.clone(), here.clone());
+        let recipient =
+            Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
+        let files = |version: fn(&FileVersions) -> Option<u32>| {
+            let filler = recipient.filler(Effort::default());
+            task_files::files(&filler, task_files::owner(spec, *uid), versions, version)
+        };
+        let now = files(|file| file.shown)
+            .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
+        // Without them the task sees what it is to see; most have never seen anything else.
+        let has_changed = versions.files.iter().any(|file| file.former != file.shown);
+        let former = has_changed.then(|| files(|file| file.former)).and_then(Result::ok);
+        let namespace = File::from(self.ties.namespace.try_clone()?);
+        Ok(VisibleFiles { now, former, namespace: PidNamespace::of_file(namespace)? })
+    }
+}
+
+impl HandedOverTask {
+    /// Ends a task that sees its files: they are taken away, too.
+    pub fn end(mut self, supervisor: &SupervisorClient) {
+        self.files.take();
+        tracing::warn!(task = %self.id, "an orphaned task is stopped");
+        forget(supervisor, self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Case 31.
+    #[test]
+    fn a_record_is_read_as_it_was_written_and_a_cut_one_is_refused() {
+        let content = Arc::new(Guarded::filled(3, |room| room.copy_from_slice(b"abc")).unwrap());
+        let object = ObjectId::from_entropy([1; 17]);
+        let key = ValueKey { class: Class::Config, object, version: 2 };
+        let value = Value { created_at: Timestamp::from_nanos(5), is_template: true, content };
+        let grant = Grant::of_registry(object.as_str(), "a").unwrap();
+        let file = FileVersions { grant, wanted: Some(2), shown: Some(2), former: Some(1) };
+        let none = FileVersions { wanted: None, shown: None, former: None, ..file.clone() };
+        let grants = vec![file.grant.clone(), none.grant.clone()];
+        let spec = TaskSpec { command: vec!["true".to_owned()], grants, ..TaskSpec::default() };
+        let versions = TaskVersions {
+            seen: 9,
+            files: vec![file, none],
+            is_healthy: true,
+            unhealthy: Some("why".to_owned()),
+            values: BTreeMap::from([(key, value)]),
+        };
+        let labels = Labels::parse(BTreeMap::from([("a".to_owned(), "b".to_owned())])).unwrap();
+        let service = ServiceId::from_entropy([4; 17]);
+        let facts =
+            Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
+        let id = SubtreeId::from_random([1; 8]);
+        let record = Record {
+            spec: Arc::new(spec),
+            init_pid: 7,
+            uid: 8,
+            versions,
+            facts: Some(Arc::new(facts)),
+            here: Here { node_id: "n".to_owned(), hostname: "h".to_owned() },
+            secrets: SavedBackend::Alone {
+                alone: Alone { id, uid: 5, gid: 6 },
+                key: [3; 16],
+                offered: 4,
+            },
+            configs: Some(SavedBackend::Shared(id)),
+        };
+        let bytes = record.encode();
+        let again = Record::decode(&bytes).unwrap();
+        assert_eq!(again.encode(), bytes);
+        assert_eq!((&again.facts, again.secrets), (&record.facts, record.secrets));
+        let TaskVersions { files, values, .. } = &again.versions;
+        let versions = files.iter().map(|file| (file.shown, file.former)).collect::<Vec<_>>();
+        assert_eq!((versions, again.init_pid), (vec![(Some(2), Some(1)), (None, None)], 7));
+        assert_eq!((values[&key].content.expose(), &again.here), (&b"abc"[..], &record.here));
+        for length in 0..bytes.len() {
+            assert!(Record::decode(&bytes[..length]).is_err(), "{length}");
+        }
+        // What the versions of before wrote: the task ends, and another one comes.
+        assert!(Record::decode(&[3; 99]).is_err());
+    }
+}

@@ -1,0 +1,113 @@
+//! Asks a task whether it is well, as often as its service says.
+
+use std::time::Duration;
+
+use coffer_core::limits::HEALTH_TIME_NS_MIN;
+use coffer_core::service::{Checks, Health, Verdict};
+use coffer_runner::{Engine, Probed, Prober};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// How a task is, as far as is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// It has not answered well yet.
+    Starting,
+    Healthy,
+    /// It has to end. Why, in words.
+    Unhealthy(String),
+}
+
+/// What an image says of its containers, as its engine tells it. What it leaves open is as Docker has it.
+pub(super) fn of_image(check: &Value) -> Option<Health> {
+    let test = Some(coffer_runner::test_of(check)).filter(|test| !test.is_empty())?;
+    let usual = Health::of(test);
+    let time = |name: &str, usual: u64| {
+        let said = check[name].as_u64().filter(|said| *said > 0);
+        said.map_or(usual, |said| said.max(HEALTH_TIME_NS_MIN))
+    };
+    let retries = check["Retries"].as_u64().and_then(|said| u32::try_from(said).ok());
+    Some(Health {
+        interval_ns: time("Interval", usual.interval_ns),
+        timeout_ns: time("Timeout", usual.timeout_ns),
+        retries: retries.filter(|said| *said > 0).unwrap_or(usual.retries),
+        start_period_ns: check["StartPeriod"].as_u64().unwrap_or(0),
+        start_interval_ns: time("StartInterval", usual.start_interval_ns),
+        test: usual.test,
+    })
+}
+
+/// Begins to ask. Without a test every task is well. A container is asked through its engine.
+pub(super) fn watch(
+    health: Option<Health>,
+    (prober, engine): (Prober, Option<Engine>),
+    was_healthy: bool,
+) -> watch::Receiver<Condition> {
+    let is_healthy = was_healthy || health.is_none();
+    let first = if is_healthy { Condition::Healthy } else { Condition::Starting };
+    let (condition, watched) = watch::channel(first);
+    if let Some(health) = health {
+        tokio::spawn(ask(health, (prober, engine), was_healthy, condition));
+    }
+    watched
+}
+
+/// Ends with the task, with the one who listens, or with a verdict.
+async fn ask(
+    health: Health,
+    (mut prober, engine): (Prober, Option<Engine>),
+    was_healthy: bool,
+    condition: watch::Sender<Condition>,
+) {
+    let start = Instant::now();
+    let since = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let mut checks = if was_healthy { Checks::of_healthy() } else { Checks::default() };
+    loop {
+        let pause = Duration::from_nanos(checks.pause_ns(&health, since()));
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = condition.closed() => return,
+        }
+        let timeout = Duration::from_nanos(health.timeout_ns);
+        let Ok(probed) = prober.probe(timeout).await else { return };
+        if probed != Probed::Exited(0)
+            && let Some(engine) = &engine
+            && engine.ping().await.is_err()
+        {
+            // Nobody could ask the container: that says nothing of it.
+            continue;
+        }
+        match checks.take(&health, probed == Probed::Exited(0), since()) {
+            Verdict::Unsure => {}
+            Verdict::Healthy => {
+                condition.send_if_modified(|now| {
+                    let is_news = *now != Condition::Healthy;
+                    *now = Condition::Healthy;
+                    is_news
+                });
+            }
+            Verdict::Unhealthy => {
+                let why = format!("task: unhealthy: {} {}", failures(health.retries), last(probed));
+                condition.send_replace(Condition::Unhealthy(why));
+                return;
+            }
+        }
+    }
+}
+
+fn failures(retries: u32) -> String {
+    if retries == 1 {
+        "its check".to_owned()
+    } else {
+        format!("{retries} checks in a row, the last")
+    }
+}
+
+fn last(probed: Probed) -> String {
+    match probed {
+        Probed::Exited(code) => format!("ended with {code}"),
+        Probed::Signalled(signal) => format!("was ended by signal {signal}"),
+        Probed::Late => "took too long".to_owned(),
+    }
+}

@@ -1,0 +1,108 @@
+//! What an engine fetches images with: a secret of the user's becomes the words that Docker's engines take.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use coffer_core::service::ImageRef;
+use serde_json::{Value, json};
+
+/// Where images without a registry in their name come from, as Docker writes it down.
+const DOCKER_HUB: [&str; 3] = ["https://index.docker.io/v1/", "docker.io", "index.docker.io"];
+
+/// A secret that says nothing of a registry.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the secret for its registry is neither USER:PASSWORD nor a config.json that knows the registry"
+)]
+pub struct NoCredentials;
+
+/// The header `X-Registry-Auth` for an image. A secret is `USER:PASSWORD`, the file that `docker login` writes, or what
+/// Docker's clients send. Empty if that was for another registry: nobody else's password is shown to this one.
+pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> {
+    let text = std::str::from_utf8(secret).map_err(|_| NoCredentials)?.trim();
+    let credentials = match serde_json::from_str::<Value>(text) {
+        Ok(Value::Object(mut all)) => match all.remove("auths") {
+            Some(known) => of_login(image, &known)?,
+            None if is_for(image, all.get("serveraddress")) => Value::Object(all),
+            None => return Ok(String::new()),
+        },
+        _ => pair(text)?,
+    };
+    Ok(URL_SAFE.encode(credentials.to_string()))
+}
+
+/// What a login may call the image's registry.
+fn names(image: &ImageRef) -> Vec<&str> {
+    match image.host() {
+        Some(host) if !DOCKER_HUB.contains(&host) => vec![host],
+        Some(_) | None => DOCKER_HUB.to_vec(),
+    }
+}
+
+/// Whether credentials that name a registry, if they do, are for that of the image.
+fn is_for(image: &ImageRef, address: Option<&Value>) -> bool {
+    let host = |address: &str| {
+        let (_, rest) = address.split_once("://").unwrap_or(("", address));
+        rest.split('/').next().unwrap_or_default().to_lowercase()
+    };
+    let address = host(address.and_then(Value::as_str).unwrap_or_default());
+    address.is_empty() || names(image).into_iter().any(|name| host(name) == address)
+}
+
+fn pair(text: &str) -> Result<Value, NoCredentials> {
+    let (user, password) = text.split_once(':').ok_or(NoCredentials)?;
+    Ok(json!({"username": user, "password": password}))
+}
+
+fn of_login(image: &ImageRef, known: &Value) -> Result<Value, NoCredentials> {
+    let login = names(image).into_iter().find_map(|name| known.get(name)).ok_or(NoCredentials)?;
+    let encoded = login["auth"].as_str().ok_or(NoCredentials)?;
+    let decoded = STANDARD.decode(encoded).map_err(|_| NoCredentials)?;
+    let mut credentials = pair(std::str::from_utf8(&decoded).map_err(|_| NoCredentials)?)?;
+    // Instead of a password, at some.
+    if let Some(token) = login.get("identitytoken") {
+        credentials["identitytoken"] = token.clone();
+    }
+    Ok(credentials)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(image: &str, secret: &str) -> Result<Value, NoCredentials> {
+        let header = header(&ImageRef::parse(image).unwrap(), secret.as_bytes())?;
+        Ok(serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap())
+    }
+
+    #[test]
+    fn credentials_are_told_as_engines_take_them() {
+        let expected = json!({"username": "u", "password": "p:w"});
+        let auth = STANDARD.encode("u:p:w");
+        let login = |host: &str| json!({"auths": {host: {"auth": auth}}}).to_string();
+        for (image, secret) in [
+            ("nginx", "u:p:w\n"),
+            ("nginx", &expected.to_string()),
+            ("nginx", &login("https://index.docker.io/v1/")),
+            ("team/nginx", &login("docker.io")),
+            ("docker.io/team/nginx", &login("https://index.docker.io/v1/")),
+            ("ghcr.io/team/nginx:1", &login("ghcr.io")),
+            ("localhost:5000/x", &login("localhost:5000")),
+        ] {
+            assert_eq!(told(image, secret), Ok(expected.clone()), "{image}");
+        }
+        let of = |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
+        for (image, address, is_shown) in [
+            ("nginx", "https://index.docker.io/v1/", true),
+            ("ghcr.io/a/b", "https://ghcr.io", true),
+            ("other.example/a/b", "ghcr.io", false),
+            ("nginx", "ghcr.io", false),
+        ] {
+            let image = ImageRef::parse(image).unwrap();
+            let header = header(&image, of(address).as_bytes()).unwrap();
+            assert_eq!(!header.is_empty(), is_shown, "{image} {address}");
+        }
+        for (image, secret) in [("nginx", "password"), ("nginx", &login("ghcr.io")), ("a", "")] {
+            assert_eq!(told(image, secret), Err(NoCredentials), "{image}");
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! The agent of this node: starts the tasks that were placed here, delivers what they were granted, says
+//! how they do, and stops them.
+
+pub mod assignments;
+mod budget;
+mod container_settings;
+mod containers;
+mod delivery;
+pub mod filling;
+mod handed_over_task;
+mod handle;
+mod health;
+pub mod image_credentials;
+pub mod log_broker;
+pub(crate) mod log_output;
+mod logs;
+mod private_images;
+pub mod pulse;
+mod reports;
+mod run;
+mod run_error;
+pub mod session;
+mod takeover;
+mod task_content;
+mod task_files;
+mod task_start;
+mod task_versions;
+pub mod volumes;
+mod work;
+pub mod worker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use coffer_core::assignment::{Assignment, Facts};
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::service::TaskSpec;
+use coffer_core::task::TaskState;
+use coffer_runner::supervisor::client::SupervisorClient;
+use coffer_runner::{Confiner, Engine, NetworkPool};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use volumes::Volumes;
+
+pub use budget::Budget;
+use containers::Containers;
+pub use delivery::{Delivery, DeliveryError, Means};
+use filling::Here;
+pub use handed_over_task::HandedOverTask;
+pub use handle::AgentHandle;
+pub use logs::{LINE_KIB_MAX, LogLine, Logs, Range, Wanted};
+pub use reports::Seat;
+use reports::{Reports, Seats};
+use run::{Beginning, Order};
+pub use takeover::{HeldError, Inherited, inherit};
+pub(crate) use work::Work;
+pub use work::{Value, Values};
+
+/// How this node runs tasks.
+pub struct Setup {
+    pub delivery: Arc<Delivery>,
+    pub logs: Logs,
+    pub budget: Budget,
+    /// Cleared by `--no-tasks`.
+    pub starts_tasks: bool,
+    /// Records which images were pulled with a credential.
+    pub private_images: PathBuf,
+    /// The daemon is an ordinary user's, root only in a user namespace.
+    pub is_rootless: bool,
+    /// Directories that tasks must find empty.
+    pub hide: Vec<PathBuf>,
+    pub confiner: Confiner,
+    /// What runs images, if they are run here.
+    pub engine: Option<Engine>,
+    /// The addresses of its containers' networks.
+    pub network_pool: NetworkPool,
+    /// The directory of the daemon's socket.
+    pub run_dir: PathBuf,
+    /// Whom tasks are left with, should this process end.
+    pub supervisor: SupervisorClient,
+    /// What tasks read, for containers and units of systemd that are none. Not without root.
+    pub volumes: Option<Arc<Volumes>>,
+}
+
+/// The tasks that this process runs.
+struct Agent {
+    /// The assignments and values that running tasks follow. Empty while the role changes.
+    works: watch::Sender<Arc<Work>>,
+    setup: Arc<Setup>,
+    reports: Reports,
+    /// What each running task is told to do.
+    running: BTreeMap<TaskId, watch::Sender<Order>>,
+    /// Every task that this process ever started and the cluster still has: those that it does not run are
+    /// not lost, their end is on its way.
+    started: BTreeSet<TaskId>,
+    users: run::Users,
+    /// Tasks of a daemon before this one that were not taken up yet.
+    held: BTreeMap<TaskId, (HandedOverTask, run::LentUser)>,
+    /// Whether the cluster has said for certain what is to run here.
+    is_known: bool,
+    here: Here,
+    containers: Option<Arc<Containers>>,
+}
+
+/// Runs the node's tasks until `stop` says so, through any changes of its role; then stops them.
+async fn serve(
+    (node_id, mut seats): (NodeId, Seats),
+    setup: Setup,
+    held: Vec<HandedOverTask>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let here = Here { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
+    let mut readers = Box::pin(volumes::watch(
+        setup.volumes.clone(),
+        seats.clone(),
+        setup.delivery.is_in_memory(),
+    ));
+    let containers = setup.engine.clone().map(|engine| {
+        containers::clear_ways(&setup.run_dir);
+        Containers::start(
+            engine,
+            here.node_id.clone(),
+            setup.network_pool,
+            held.iter().map(|task| task.id),
+        )
+    });
+    let mut agent = Agent {
+        works: watch::Sender::new(Arc::default()),
+        reports: Reports::start(seats.clone()),
+        here,
+        containers,
+        setup: Arc::new(setup),
+        running: BTreeMap::new(),
+        started: BTreeSet::new(),
+        users: run::Users::default(),
+        held: BTreeMap::new(),
+        is_known: false,
+    };
+    for task in held {
+        // Before anybody new gets one.
+        let lent = agent.users.lend_again(task.record.uid);
+        agent.held.insert(task.id, (task, lent));
+    }
+    let mut is_first = true;
+    loop {
+        let seat = seats.borrow_and_update().clone();
+        tokio::select! {
+            () = agent.follow_seat(seat, is_first) => {}
+            () = &mut readers => {}
+            changed = seats.changed() => if changed.is_err() { break },
+            _ = stop.wait_for(|stop| *stop) => break,
+        }
+        // The previous assignments may hold a manager, which has to close its files.
+        agent.works.send_replace(Arc::default());
+        is_first = false;
+    }
+    agent.end().await;
+}
+
+impl Agent {
+    /// Follows the assignments of one seat, and never returns. Without a seat, tasks keep running
+    /// with the values that they have.
+    async fn follow_seat(&mut self, seat: Option<Seat>, is_first: bool) {
+        let Some(seat) = seat else { return std::future::pending().await };
+        if !is_first {
+            // After a role change the new seat has no assignments yet, or is replaying old ones.
+            // Following them would stop the tasks that are running.
+            seat.known().await;
+            self.is_known = true;
+        }
+        let mut works = seat.works();
+        let mut known = Box::pin(seat.known());
+        loop {
+            let work = Arc::clone(&works.borrow_and_update());
+            self.works.send_replace(Arc::clone(&work));
+            self.follow(&seat, &work);
+            let volumes_due = self.keep_volumes(&work);
+            drop(work);
+            let at = volumes_due.unwrap_or_else(Instant::now);
+            tokio::select! {
+                () = sleep_until(at), if volumes_due.is_some() => {}
+                () = &mut known, if !self.is_known => self.is_known = true,
+                Ok(()) = works.changed() => {}
+                // The manager has stopped; the daemon decides what becomes of the tasks.
+                else => return std::future::pending().await,
+            }
+        }
+    }
+
+    /// Does what is said of this node's tasks.
+    fn follow(&mut self, seat: &Seat, work: &Arc<Work>) {
+        self.running.retain(|_, order| !order.is_closed());
+        let tasks = &work.assignments;
+        self.started.retain(|id| tasks.contains_key(id));
+        for (id, task) in tasks {
+            self.task(seat, work, *id, task);
+        }
+        if self.is_known {
+            // The cluster knows nothing of them any more.
+            let gone = self.held.extract_if(.., |id, _| !seat.has(*id));
+            for (_, held) in gone.collect::<Vec<_>>() {
+                self.go_on(held, Order::Revoke);
+            }
+        }
+        for (id, order) in &self.running {
+            if !tasks.contains_key(id) {
+                order.send_replace(Order::Revoke);
+            }
+        }
+        self.setup.logs.keep(|id| tasks.contains_key(&id));
+    }
+
+    /// Says when to look again.
+    fn keep_volumes(&self, work: &Work) -> Option<Instant> {
+        // Until the cluster has said what is to run here, nothing is taken from anybody.
+        let volumes = self.setup.volumes.as_ref().filter(|_| self.is_known)?;
+        let all = work.assignments.values().filter_map(|task| task.facts.as_ref());
+        volumes.assign(all.map(|facts| facts.service_name.clone()).collect());
+        let live = work
+            .assignments
+            .values()
+            .filter(|task| !task.reached.has_ended() && Order::of(task) != Order::Revoke);
+        let services = live.filter_map(|task| task.facts.as_ref());
+        volumes.keep(&services.map(|facts| facts.service_name.as_str()).collect())
+    }
+
+    fn task(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+        if self.started.contains(&id) && !self.running.contains_key(&id) {
+            return;
+        }
+        if let Some(order) = self.running.get(&id) {
+            if task.desired != TaskState::Running {
+                order.send_replace(Order::of(task));
+            }
+        } else if let Some(held) = self.held.remove(&id) {
+            self.go_on(held, Order::of(task));
+        } else if let Some((state, error)) = end_of_stranger(task.reached, task.desired) {
+            self.reports.ended(id, state, error, None);
+        } else if !task.reached.has_ended() {
+            self.start(seat, work, id, task);
+        }
+    }
+
+    fn start(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+        let Some(spec) = &task.spec else {
+            let unknown = "its service was changed, and what it was to run is not known any more";
+            return self.reports.ended(id, TaskState::Rejected, unknown, None);
+        };
+        if !self.setup.starts_tasks {
+            let why = "this node's cofferd was started with --no-tasks";
+            return self.reports.ended(id, TaskState::Rejected, why, None);
+        }
+        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(task.facts.as_ref()) {
+            volumes.expect(&facts.service_name, id);
+        }
+        let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
+        let job = run::Job { node_ports: seat.node_ports(), ..job };
+        self.begin(job, Beginning::New(Arc::clone(work)), Order::Run);
+    }
+
+    /// Takes up a task that runs.
+    fn go_on(&mut self, (held, lent): (HandedOverTask, run::LentUser), order: Order) {
+        let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
+        // What it was told of its node stays as it was.
+        let here = held.record.here.clone();
+        let job = run::Job { here, ..self.job(held.id, spec, facts, lent) };
+        self.begin(job, Beginning::Held(Box::new(held)), order);
+    }
+
+    fn job(
+        &self,
+        task: TaskId,
+        spec: Arc<TaskSpec>,
+        facts: Option<Arc<Facts>>,
+        lent: run::LentUser,
+    ) -> run::Job {
+        let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
+        let containers = self.containers.clone().filter(|_| spec.image.is_some());
+        // Only a new task is confined by these ports.
+        let (here, node_ports) = (self.here.clone(), Vec::new());
+        let (team, service) = facts.as_ref().map_or(("", ""), |one| (&one.team, &one.service_name));
+        let charge = setup.budget.open(team, service);
+        run::Job { task, spec, facts, setup, reports, lent, charge, here, node_ports, containers }
+    }
+
+    fn begin(&mut self, job: run::Job, beginning: Beginning, first: Order) {
+        let (order, orders) = watch::channel(first);
+        self.running.insert(job.task, order);
+        self.started.insert(job.task);
+        tokio::spawn(job.run(beginning, self.works.subscribe(), orders));
+    }
+
+    /// Stops all tasks and waits until nothing of them runs, for a bounded time whatever their services say.
+    async fn end(mut self) {
+        // Whoever was not taken up yet would go on without anybody.
+        for (_, held) in std::mem::take(&mut self.held) {
+            self.go_on(held, Order::Stop);
+        }
+        for order in self.running.values() {
+            order.send_replace(Order::End);
+        }
+        for order in self.running.values() {
+            order.closed().await;
+        }
+        self.reports.flush().await;
+    }
+}
+
+/// What is to be said of a task that this process never ran, and that is over without a word of it. It did not end
+/// by itself: rules for restarts and updates do not count it.
+fn end_of_stranger(reached: TaskState, desired: TaskState) -> Option<(TaskState, &'static str)> {
+    if reached.has_ended() {
+        None
+    } else if desired != TaskState::Running {
+        Some((TaskState::Shutdown, ""))
+    } else if reached > TaskState::Assigned {
+        Some((TaskState::Shutdown, "the daemon that ran it ended"))
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_that_ended_with_its_daemon_did_not_fail() {
+        use TaskState::{Assigned, Complete, Running, Shutdown};
+        let lost = "the daemon that ran it ended";
+        for (state, desired, expected) in [
+            (Assigned, Running, None),
+            (Assigned, Shutdown, Some((Shutdown, ""))),
+            (Running, Running, Some((Shutdown, lost))),
+            (Running, Shutdown, Some((Shutdown, ""))),
+            (Complete, Running, None),
+        ] {
+            assert_eq!(end_of_stranger(state, desired), expected, "{state:?} {desired:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What a worker's tasks wrote, from the worker's side: it hears what is wanted, and says it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coffer_core::id::TaskId;
+use coffer_manager::client::wire::{nanos_of, tail_from, time_of};
+use coffer_proto::swarmkit::log_broker_client::LogBrokerClient;
+use coffer_proto::swarmkit::{self, LogStream};
+use coffer_runner::output::Stream as TaskStream;
+use futures_util::{StreamExt, stream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::{LogLine, Logs, Range, Wanted, Work};
+
+/// Lines on their way, and in one message: a manager holds one for each node that answers.
+const LINES_WAITING_MAX: usize = 8;
+
+/// Says what is wanted, until the session ends.
+pub(crate) async fn serve(channel: Channel, logs: Logs, works: watch::Receiver<Arc<Work>>) {
+    if let Err(status) = listen(channel, &logs, &works).await {
+        tracing::debug!(error = status.message(), "nobody hears what tasks write here");
+    }
+}
+
+async fn listen(
+    channel: Channel,
+    logs: &Logs,
+    works: &watch::Receiver<Arc<Work>>,
+) -> Result<(), Status> {
+    let mut client = LogBrokerClient::new(channel);
+    let asked = swarmkit::ListenSubscriptionsRequest {};
+    let mut wishes = client.listen_subscriptions(asked).await?.into_inner();
+    let (mut saying, mut running) = (JoinSet::new(), BTreeMap::new());
+    while let Some(wish) = wishes.message().await? {
+        // Those that ended by themselves are let go of.
+        while saying.try_join_next().is_some() {}
+        if wish.close {
+            let ended = running.remove(&wish.id);
+            ended.inspect(tokio::task::AbortHandle::abort);
+            continue;
+        }
+        let id = wish.id.clone();
+        let handle = saying.spawn(say(client.clone(), logs.clone(), works.clone(), wish));
+        running.insert(id, handle);
+    }
+    Ok(())
+}
+
+async fn say(
+    mut client: LogBrokerClient<Channel>,
+    logs: Logs,
+    works: watch::Receiver<Arc<Work>>,
+    wish: swarmkit::SubscriptionMessage,
+) {
+    let swarmkit::SubscriptionMessage { id, selector, options, .. } = wish;
+    let ids = selector.unwrap_or_default().task_ids;
+    let tasks: Vec<TaskId> = ids.iter().filter_map(|id| TaskId::parse(id).ok()).collect();
+    let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
+    let since = nanos_of(since);
+    let range = Range { tail: tail_from(tail), since, follow };
+    let (lines, waiting) = mpsc::channel(LINES_WAITING_MAX);
+    let message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
+        subscription_id: id.clone(),
+        messages: lines.into_iter().map(line_to).collect(),
+    };
+    // The first one says what is answered, also where nothing was written.
+    let first = stream::iter([message(Vec::new())]);
+    let later = ReceiverStream::new(waiting).ready_chunks(LINES_WAITING_MAX).map(message);
+    let publishing = client.publish_logs(first.chain(later));
+    // Of tasks that have ended nothing more comes.
+    let runs = |task: &TaskId| {
+        let work = works.borrow();
+        work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
+    };
+    let wanted = || Wanted { tasks: tasks.clone(), goes_on: tasks.iter().any(runs) };
+    let telling = logs.tell(range, wanted, lines);
+    let (published, ()) = tokio::join!(publishing, telling);
+    if let Err(status) = published {
+        tracing::debug!(error = status.message(), "what tasks wrote was not taken");
+    }
+}
+
+fn line_to(line: LogLine) -> swarmkit::LogMessage {
+    let stream = match line.stream {
+        TaskStream::Stdout => LogStream::Stdout,
+        TaskStream::Stderr => LogStream::Stderr,
+    };
+    swarmkit::LogMessage {
+        context: Some(swarmkit::LogContext { task_id: line.task.to_string() }),
+        timestamp: Some(time_of(line.at_nanos)),
+        stream: stream.into(),
+        data: line.bytes.into_vec(),
+    }
+}

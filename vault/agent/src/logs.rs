@@ -1,0 +1,274 @@
+//! What tasks wrote lately: a bounded ring for each, and the way to follow them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::TaskId;
+use coffer_os::clock;
+use coffer_runner::output::{Line, OutputRing, RingLimits, Stream};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
+
+/// Kept for each task: some thousand lines.
+pub(super) const RING_BYTES: usize = 256 << 10;
+const LIMITS: RingLimits = RingLimits { bytes_max: RING_BYTES, line_bytes_max: LINE_KIB_MAX << 10 };
+/// Longer lines are cut.
+pub const LINE_KIB_MAX: usize = 16;
+
+/// One line of one task.
+#[derive(Clone, Debug)]
+pub struct LogLine {
+    pub task: TaskId,
+    pub stream: Stream,
+    pub at_nanos: u64,
+    pub bytes: Box<[u8]>,
+}
+
+/// How often it is looked whether more can come.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Whose lines are wanted.
+pub struct Wanted {
+    pub tasks: Vec<TaskId>,
+    /// Whether more may come later.
+    pub goes_on: bool,
+}
+
+/// Which lines of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    /// Only the last so many; `None` for all that is kept.
+    pub tail: Option<u32>,
+    /// Nanoseconds since 1970: what was written before is left out.
+    pub since: u64,
+    /// Whether to go on with what is written later.
+    pub follow: bool,
+}
+
+/// The output of this node's tasks. Copies are the same output.
+#[derive(Clone)]
+pub struct Logs {
+    rings: Arc<Mutex<BTreeMap<TaskId, OutputRing>>>,
+    /// The tasks that have ended, by the bytes of their output.
+    ended: Arc<Mutex<BTreeSet<(usize, TaskId)>>>,
+    /// Counts changes, for those that follow.
+    changes: Arc<watch::Sender<u64>>,
+}
+
+impl Default for Logs {
+    fn default() -> Self {
+        Self {
+            rings: Arc::default(),
+            ended: Arc::default(),
+            changes: Arc::new(watch::Sender::new(0)),
+        }
+    }
+}
+
+impl Logs {
+    /// Takes what a task wrote.
+    pub(super) fn push(&self, task: TaskId, stream: Stream, bytes: &[u8]) {
+        let now = clock::now().nanos();
+        self.rings
+            .lock()
+            .entry(task)
+            .or_insert_with(|| OutputRing::new(LIMITS))
+            .push(stream, now, bytes);
+        self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// A task's stream ended: its last line may have no end.
+    pub(super) fn finish(&self, task: TaskId, stream: Stream) {
+        if let Some(ring) = self.rings.lock().get_mut(&task) {
+            ring.finish(stream);
+        }
+        self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Notes that a task has ended. While the output of such tasks exceeds `bytes_max`, the longest is dropped.
+    pub(super) fn end(&self, task: TaskId, bytes_max: usize) {
+        let (mut rings, mut ended) = (self.rings.lock(), self.ended.lock());
+        ended.extend(rings.get(&task).map(|ring| (ring.bytes(), task)));
+        let mut total: usize = ended.iter().map(|(bytes, _)| bytes).sum();
+        while total > bytes_max
+            && let Some((bytes, longest)) = ended.pop_last()
+        {
+            rings.remove(&longest);
+            total -= bytes;
+        }
+    }
+
+    /// Forgets the output of tasks that are forgotten.
+    pub(super) fn keep(&self, is_kept: impl Fn(TaskId) -> bool) {
+        self.rings.lock().retain(|task, _| is_kept(*task));
+        self.ended.lock().retain(|(_, task)| is_kept(*task));
+    }
+
+    /// Told whenever a task wrote something.
+    fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// The positions of a task's lines that are kept: of the last so many.
+    fn last(&self, task: TaskId, count: usize) -> Positions {
+        let rings = self.rings.lock();
+        let Some(ring) = rings.get(&task) else { return 0..0 };
+        let end = ring.next_position();
+        ring.tail(count).next().map_or(end, |line| line.position)..end
+    }
+
+    /// The first line at these positions that was written since a time, if it is still kept.
+    fn next(&self, task: TaskId, positions: Positions, since: u64) -> Option<Next> {
+        let rings = self.rings.lock();
+        let mut lines = rings.get(&task)?.since(positions.start);
+        let line = lines.find(|line| line.at_nanos >= since)?;
+        let is_meant = line.position < positions.end;
+        is_meant.then_some(((line.at_nanos, task), line.position..positions.end))
+    }
+
+    /// The line at a position; the oldest one behind it if that was dropped.
+    fn line(&self, task: TaskId, position: u64) -> Option<(LogLine, u64)> {
+        let rings = self.rings.lock();
+        let line = rings.get(&task)?.since(position).next()?;
+        Some((line_of(task, line), line.position))
+    }
+}
+
+/// Of lines in a task's ring.
+type Positions = std::ops::Range<u64>;
+/// When a task's next line was written, and the positions of that one and of the others that are still to be said.
+type Next = ((u64, TaskId), Positions);
+
+impl Logs {
+    /// Says what tasks wrote, oldest first, until all is said; following them, until nobody listens, or nothing more
+    /// comes.
+    pub async fn tell(
+        &self,
+        range: Range,
+        tasks: impl Fn() -> Wanted,
+        lines: mpsc::Sender<LogLine>,
+    ) {
+        let tail =
+            range.tail.map_or(usize::MAX, |lines| usize::try_from(lines).unwrap_or(usize::MAX));
+        let mut changes = self.changes();
+        let mut ends = BTreeMap::new();
+        loop {
+            changes.borrow_and_update();
+            let Wanted { tasks, goes_on } = tasks();
+            let mut fresh = BTreeMap::new();
+            for task in tasks {
+                let Positions { start, end } = self.last(task, tail);
+                let start = ends.insert(task, end).unwrap_or(start);
+                fresh.extend(self.next(task, start..end, range.since));
+            }
+            let said = say(self, fresh, range.since, &lines).await;
+            if said.is_none() || !goes_on || !range.follow {
+                return;
+            }
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = lines.closed() => return,
+                () = sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+}
+
+/// Says lines one by one: those that nobody has taken yet stay in the rings, and nowhere else. Nothing: nobody listens any more.
+async fn say(
+    logs: &Logs,
+    mut fresh: BTreeMap<(u64, TaskId), Positions>,
+    since: u64,
+    lines: &mpsc::Sender<LogLine>,
+) -> Option<()> {
+    while let Some(((_, task), positions)) = fresh.pop_first() {
+        // Before the line is copied: a reader may take its time.
+        let room = lines.reserve().await.ok()?;
+        let Some((line, position)) = logs.line(task, positions.start) else { continue };
+        room.send(line);
+        fresh.extend(logs.next(task, position.saturating_add(1)..positions.end, since));
+    }
+    Some(())
+}
+
+fn line_of(task: TaskId, line: &Line) -> LogLine {
+    LogLine { task, stream: line.stream, at_nanos: line.at_nanos, bytes: line.bytes.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn task(n: u8) -> TaskId {
+        TaskId::from_entropy([n; 17])
+    }
+
+    fn write(logs: &Logs, n: u8, at: u64, text: &str) {
+        let mut rings = logs.rings.lock();
+        let ring = rings.entry(task(n)).or_insert_with(|| OutputRing::new(LIMITS));
+        ring.push(Stream::Stdout, at, format!("{text}\n").as_bytes());
+    }
+
+    async fn all(mut waiting: mpsc::Receiver<LogLine>) -> Vec<String> {
+        let mut said = Vec::new();
+        while let Some(line) = waiting.recv().await {
+            said.push(String::from_utf8(line.bytes.into()).unwrap());
+        }
+        said
+    }
+
+    async fn said(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
+        let (lines, waiting) = mpsc::channel(100);
+        let wanted = || Wanted { tasks: vec![task(1), task(2), task(3)], goes_on: false };
+        logs.tell(Range { tail, since, follow: false }, wanted, lines).await;
+        all(waiting).await
+    }
+
+    #[tokio::test]
+    async fn lines_of_several_tasks_come_in_the_order_of_their_times() {
+        let logs = Logs::default();
+        for (n, at, text) in [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")] {
+            write(&logs, n, at, text);
+        }
+        for (tail, since, expected) in [
+            (None, 0, &["a", "b", "c", "d", "e"][..]),
+            (None, 3, &["c", "d", "e"]),
+            (Some(1), 0, &["d", "e"]),
+            (Some(2), 2, &["c", "d", "e"]),
+            (Some(0), 0, &[]),
+        ] {
+            assert_eq!(said(&logs, tail, since).await, expected, "{tail:?} {since}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_longest_output_of_ended_tasks_goes_first() {
+        let logs = Logs::default();
+        for (n, text) in [(1, "short"), (2, &"long".repeat(1_000)), (3, "later")] {
+            write(&logs, n, n.into(), text);
+            logs.end(task(n), 1_000);
+        }
+        assert_eq!(said(&logs, None, 0).await, ["short", "later"]);
+    }
+
+    // Case 50.
+    #[tokio::test]
+    async fn what_nobody_reads_is_kept_in_the_rings_alone() {
+        let logs = Logs::default();
+        write(&logs, 1, 1, "first");
+        write(&logs, 1, 2, "second");
+        let (lines, waiting) = mpsc::channel(1);
+        let wanted = || Wanted { tasks: vec![task(1)], goes_on: false };
+        let telling = logs.tell(Range { tail: None, since: 0, follow: false }, wanted, lines);
+        let reading = async {
+            tokio::task::yield_now().await;
+            // The ring forgets what the reader has not taken.
+            logs.keep(|_| false);
+            all(waiting).await
+        };
+        let ((), said) = tokio::join!(telling, reading);
+        assert_eq!(said, ["first"]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Keeps one team from running another team's private image out of the engine's cache.
+//!
+//! For each image that was pulled with a credential there is a directory, named by the image's ID.
+//! It has an empty file for each secret that the registry accepted. A task with none of these
+//! secrets has to pull the image itself.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use coffer_core::id::ObjectId;
+use coffer_http::unix::LocalError;
+use coffer_runner::{Engine, IMAGE_PULL_MAX};
+use tokio::time::timeout;
+
+/// What a task's image is pulled with. It has no `Debug`, on purpose.
+pub(super) struct Credential {
+    pub secret: ObjectId,
+    /// The header `X-Registry-Auth`.
+    pub header: String,
+}
+
+/// The reason why a task may not have its image.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ImageError {
+    #[error("the Docker Engine")]
+    Engine(#[from] LocalError),
+    #[error(
+        "cannot fetch image {0} (a private image needs --registry-secret, even if this node has it)"
+    )]
+    Pull(String, #[source] LocalError),
+    #[error("image {0} was not fetched in time")]
+    Timeout(String),
+    #[error("cannot record that the image is private")]
+    Record(#[from] io::Error),
+}
+
+/// Returns once a task with this credential may run the image, and pulls it if that is necessary to tell.
+pub(super) async fn authorize(
+    engine: &Engine,
+    folder: &Path,
+    (repository, tag): &(String, String),
+    credential: Option<&Credential>,
+) -> Result<(), ImageError> {
+    if credential.is_none() && !folder.exists() {
+        return Ok(());
+    }
+    let is_allowed = match engine.image_id(repository, tag).await?.map(|id| folder.join(id)) {
+        Some(secrets) => {
+            !secrets.exists()
+                || credential.is_some_and(|one| secrets.join(one.secret.as_str()).exists())
+        }
+        None => credential.is_none(),
+    };
+    if is_allowed {
+        return Ok(());
+    }
+    let (name, header) = (format!("{repository}:{tag}"), credential.map_or("", |one| &one.header));
+    match timeout(IMAGE_PULL_MAX, engine.pull(repository, tag, header)).await {
+        Ok(pulled) => pulled.map_err(|error| ImageError::Pull(name, error))?,
+        Err(_) => return Err(ImageError::Timeout(name)),
+    }
+    let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
+    let secrets = folder.join(id);
+    let Some(Credential { secret, .. }) = credential else {
+        // The registry gives it to anybody. Another task may have removed the record already.
+        fs::remove_dir_all(secrets).ok();
+        return Ok(());
+    };
+    fs::create_dir_all(&secrets)?;
+    File::create(secrets.join(secret.as_str()))?;
+    Ok(File::open(folder)?.sync_all()?)
+}

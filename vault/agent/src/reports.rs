@@ -1,0 +1,272 @@
+//! What this node says of its tasks: gathered, and said together, to the log or to whoever leads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::{Action, TaskReport};
+use coffer_core::id::{NodeId, TaskId};
+use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
+use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::volume::VolumeReport;
+use coffer_manager::{CallError, Manager};
+use coffer_os::clock;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
+
+use super::work::{self, Work};
+use super::worker::Worker;
+
+/// Between two tries while there is no leader.
+const RETRY: Duration = Duration::from_millis(200);
+/// How long an ending daemon tries to say how its tasks ended.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Who says what is to be done here, and hears how it goes.
+#[derive(Clone)]
+pub enum Seat {
+    /// This node is a manager, and knows by itself.
+    Manager(Arc<Manager>),
+    Worker(Arc<Worker>),
+}
+
+/// The agent's current seat; `None` between two roles.
+pub(super) type Seats = watch::Receiver<Option<Seat>>;
+
+impl Seat {
+    pub(super) fn node_id(&self) -> NodeId {
+        match self {
+            Self::Manager(manager) => manager.node_id(),
+            Self::Worker(worker) => worker.node_id(),
+        }
+    }
+
+    /// The ports at which nodes reach the managers.
+    pub(super) fn node_ports(&self) -> Vec<u16> {
+        let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
+        let ports: BTreeSet<u16> = match self {
+            Self::Manager(manager) => manager
+                .consensus()
+                .with_state(|state| state.managers().filter_map(|node| port(&node.addr)).collect()),
+            Self::Worker(worker) => {
+                worker.known().managers.iter().filter_map(|one| port(&one.addr)).collect()
+            }
+        };
+        ports.into_iter().collect()
+    }
+
+    pub(super) fn works(&self) -> watch::Receiver<Arc<Work>> {
+        match self {
+            Self::Manager(manager) => work::of_manager(Arc::clone(manager)),
+            Self::Worker(worker) => worker.assigned().works(),
+        }
+    }
+
+    /// Returns once it is known for certain which tasks this node has.
+    pub(super) async fn known(&self) {
+        match self {
+            Self::Manager(manager) => {
+                while manager.read().await.is_err() {
+                    sleep(RETRY).await;
+                }
+            }
+            Self::Worker(worker) => {
+                let mut works = worker.assigned().works();
+                // Its sender is the worker's own.
+                works.wait_for(|work| work.is_told).await.ok();
+            }
+        }
+    }
+
+    /// Whether a task is this node's, as far as is known here.
+    pub(super) fn has(&self, task: TaskId) -> bool {
+        match self {
+            Self::Manager(manager) => {
+                let view = manager.consensus().view();
+                view.state.tasks().get(task).is_some_and(|task| task.node == manager.node_id())
+            }
+            Self::Worker(worker) => worker.assigned().has(task),
+        }
+    }
+
+    /// Reports this node's containers and units. Returns the volumes whose turn it is to restart.
+    pub(super) async fn report_volumes(
+        &self,
+        report: &VolumeReport,
+    ) -> Result<Vec<String>, String> {
+        match self {
+            Self::Manager(manager) => {
+                let (node, text) = (manager.node_id(), |error: CallError| error.to_string());
+                let news = manager.volume_news(node, report.clone()).await.map_err(text)?;
+                manager.restart_turns(node, news).await.map_err(text)
+            }
+            Self::Worker(worker) => {
+                let mut reporter = worker.assigned().reporter().ok_or("there is no session")?;
+                reporter.report_volumes(report).await.map_err(|status| status.message().to_owned())
+            }
+        }
+    }
+
+    /// Says so once.
+    async fn report(&self, reports: Vec<TaskReport>) -> Result<(), String> {
+        match self {
+            Self::Manager(manager) => {
+                let action = Action::ReportTasks(manager.node_id(), reports);
+                manager.act(action).await.map(drop).map_err(|error| error.to_string())
+            }
+            Self::Worker(worker) => worker.assigned().report(&reports).await,
+        }
+    }
+}
+
+enum Item {
+    Report(TaskReport),
+    Flush(oneshot::Sender<()>),
+}
+
+/// The way to report. Copies report to the same side, in order.
+#[derive(Clone)]
+pub(super) struct Reports {
+    items: mpsc::UnboundedSender<Item>,
+    /// It is named in each report: of several, a manager may take the last alone.
+    container: Option<Arc<ContainerStatus>>,
+}
+
+impl Reports {
+    pub(super) fn start(seats: Seats) -> Self {
+        // Bounded by the tasks of this node: each has a handful of states in its life.
+        let (sender, receiver) = mpsc::unbounded_channel();
+        tokio::spawn(forward(seats, receiver));
+        Self { items: sender, container: None }
+    }
+
+    /// From now on this copy reports of a task that has this container.
+    pub(super) fn name_container(&mut self, container: Option<ContainerStatus>) {
+        self.container = container.map(Arc::new);
+    }
+
+    /// The task runs, or is about to, and holds just these, as of the last change of values that was `seen`.
+    pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<Held>, seen: u64) {
+        let status = status(state, "", None);
+        self.send(TaskReport { task, status, held: Some(held), seen });
+    }
+
+    /// The task is made ready. It holds nothing yet, and is to hold what it was made for.
+    pub(super) fn prepares(&self, task: TaskId) {
+        let status = status(TaskState::Preparing, "", None);
+        self.send(TaskReport { task, status, held: None, seen: 0 });
+    }
+
+    pub(super) fn ended(&self, task: TaskId, state: TaskState, error: &str, code: Option<i32>) {
+        self.send(TaskReport { task, status: status(state, error, code), held: None, seen: 0 });
+    }
+
+    fn send(&self, mut report: TaskReport) {
+        report.status.container.clone_from(&self.container);
+        // The receiver goes only when the process does.
+        self.items.send(Item::Report(report)).ok();
+    }
+
+    /// Waits until everything said so far was taken. Whether it was, for that may take long.
+    pub(super) async fn flush(&self) -> bool {
+        let (sender, flushed) = oneshot::channel();
+        // The receiver goes only when the process does.
+        self.items.send(Item::Flush(sender)).is_err()
+            || tokio::time::timeout(FLUSH_PATIENCE, flushed).await.is_ok()
+    }
+}
+
+fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
+    TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
+}
+
+async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
+    let mut waiting = Vec::new();
+    while items.recv_many(&mut waiting, TASK_CHANGES_MAX).await > 0 {
+        let mut reports = Vec::new();
+        let mut flushes = Vec::new();
+        for item in waiting.drain(..) {
+            match item {
+                Item::Report(report) => reports.push(report),
+                Item::Flush(done) => flushes.push(done),
+            }
+        }
+        for reports in bounded(reports) {
+            tell(&mut seats, reports, || items.is_closed()).await;
+        }
+        for done in flushes {
+            done.send(()).ok();
+        }
+    }
+}
+
+/// Reports in their order, cut so that one command stays short whatever its tasks hold.
+fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
+    let mut parts: Vec<Vec<TaskReport>> = Vec::new();
+    let mut room = 0_usize;
+    for report in reports {
+        let held = report.held.as_ref().map_or(0, Vec::len);
+        match (parts.last_mut(), room.checked_sub(held)) {
+            (Some(part), Some(left)) => {
+                part.push(report);
+                room = left;
+            }
+            (None, _) | (Some(_), None) => {
+                parts.push(vec![report]);
+                room = HELD_REPORTED_MAX.saturating_sub(held);
+            }
+        }
+    }
+    parts
+}
+
+/// A report is told until it is taken, for nobody else knows it; or until nobody runs tasks here any more.
+async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() -> bool) {
+    loop {
+        let seat = seats.borrow_and_update().clone();
+        let sent = async {
+            let seat = seat.ok_or("this node is changing its role")?;
+            seat.report(reports.clone()).await
+        };
+        let sent = tokio::select! {
+            sent = sent => sent,
+            Ok(()) = seats.changed() => continue,
+        };
+        let Err(error) = sent else { return };
+        if is_over() {
+            return;
+        }
+        tracing::debug!(error, "reports on tasks wait");
+        sleep(RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::id::ObjectId;
+
+    use super::*;
+
+    #[test]
+    fn reports_are_cut_by_what_they_say_is_held_and_keep_their_order() {
+        let full = HELD_REPORTED_MAX;
+        for (held, expected) in [
+            (&[][..], &[][..]),
+            (&[0, 1, 2], &[3]),
+            (&[full, 1, 2], &[1, 2]),
+            (&[full - 1, 1, 1], &[2, 1]),
+            (&[full + 1, full + 1, 0], &[1, 2]),
+        ] {
+            let report = |(number, held): (u8, &usize)| {
+                let one = Held { object: ObjectId::from_entropy([1; 17]), version: 1 };
+                let (task, held) = (TaskId::from_entropy([number; 17]), Some(vec![one; *held]));
+                let status = status(TaskState::Running, "", None);
+                TaskReport { task, status, held, seen: 0 }
+            };
+            let reports: Vec<_> = (0..).zip(held).map(report).collect();
+            let parts = bounded(reports.clone());
+            assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{held:?}");
+            assert_eq!(parts.concat(), reports, "{held:?}");
+        }
+    }
+}

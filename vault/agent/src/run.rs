@@ -1,0 +1,534 @@
+//! The life of one task on this node: files, namespaces, command, output, end.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::assignment::{Assignment, Facts};
+use coffer_core::id::TaskId;
+use coffer_core::service::{Health, Stop, TaskSpec};
+use coffer_core::task::{ContainerStatus, TaskState};
+use coffer_runner::output::Stream;
+use coffer_runner::supervisor::client::SupervisorClient;
+use coffer_runner::{RunningTask, StopHandle, TaskExit, Ties};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use super::Setup;
+use super::budget::Charge;
+use super::containers::Containers;
+use super::filling::Here;
+use super::handed_over_task::{self, HandedOverTask, Record, SavedBackend};
+use super::health::{self, Condition};
+use super::logs::Logs;
+use super::reports::Reports;
+use super::run_error::RunError;
+use super::task_files::{DeliveredFiles, Files};
+use super::task_versions::TaskVersions;
+use super::work::Work;
+
+/// Dynamic users: numbers that no distribution gives to people, services or containers.
+const USERS_FIRST: u32 = coffer_core::limits::TASK_USERS_FIRST;
+const OUTPUT_CHUNK: usize = 16 << 10;
+/// An ending daemon, or one that leaves, waits for no task longer: a service may give its tasks days.
+const END_GRACE_MAX_NS: u64 = 30_000_000_000;
+/// How long a task keeps its files after a removal, so that it can shut down in order.
+const REVOKE_AFTER: Duration = Duration::from_secs(20);
+
+/// What a task is to do. Later ones hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Order {
+    Run,
+    Stop,
+    /// To stop, and to lose its files soon: its service or one of its secrets was removed.
+    Revoke,
+    /// To stop because all tasks of this node do.
+    End,
+    /// To end at once, because an operator said so.
+    Kill,
+}
+
+impl Order {
+    /// Returns the order for a task that runs here.
+    pub(super) fn of(task: &Assignment) -> Self {
+        if task.desired == TaskState::KILL {
+            Self::Kill
+        } else if task.desired == TaskState::Running && !task.reached.has_ended() {
+            Self::Run
+        } else if task.spec.is_some() {
+            Self::Stop
+        } else {
+            Self::Revoke
+        }
+    }
+
+    /// How long the task may take.
+    fn grace_ns(self, stop: Stop) -> u64 {
+        match self {
+            Self::Run | Self::Stop | Self::Revoke => stop.grace_ns,
+            Self::End => stop.grace_ns.min(END_GRACE_MAX_NS),
+            Self::Kill => 0,
+        }
+    }
+}
+
+/// The dynamic users of this node's tasks: no two running tasks share one.
+#[derive(Clone, Default)]
+pub(super) struct Users(Arc<Mutex<BTreeSet<u32>>>);
+
+/// A user that is one task's, until this goes.
+pub(super) struct LentUser {
+    users: Users,
+    pub(super) uid: u32,
+}
+
+impl Users {
+    pub(super) fn lend(&self) -> LentUser {
+        let mut taken = self.0.lock();
+        let free = (USERS_FIRST..u32::MAX).find(|uid| !taken.contains(uid));
+        let uid = free.expect("a node runs far fewer tasks than there are user numbers");
+        taken.insert(uid);
+        LentUser { users: self.clone(), uid }
+    }
+
+    /// One that a running task has already.
+    pub(super) fn lend_again(&self, uid: u32) -> LentUser {
+        self.0.lock().insert(uid);
+        LentUser { users: self.clone(), uid }
+    }
+}
+
+impl Drop for LentUser {
+    fn drop(&mut self) {
+        self.users.0.lock().remove(&self.uid);
+    }
+}
+
+/// One task to run.
+pub(super) struct Job {
+    pub task: TaskId,
+    pub spec: Arc<TaskSpec>,
+    pub facts: Option<Arc<Facts>>,
+    pub setup: Arc<Setup>,
+    pub reports: Reports,
+    pub lent: LentUser,
+    pub charge: Charge,
+    pub here: Here,
+    /// Those that the managers have when it starts.
+    pub node_ports: Vec<u16>,
+    /// Where it runs if it is a container, and this node has an engine.
+    pub containers: Option<Arc<Containers>>,
+}
+
+/// How a task comes to this daemon.
+pub(super) enum Beginning {
+    New(Arc<Work>),
+    /// It runs, and was another daemon's.
+    Held(Box<HandedOverTask>),
+}
+
+/// A task that runs.
+pub(super) struct Begun {
+    pub delivered: DeliveredFiles,
+    /// What those show, if it was just started.
+    pub files: Option<Files>,
+    pub running: RunningTask,
+    /// What the supervisor has of it, if there is one.
+    pub ties: Option<Ties>,
+    /// What its image says of that, where its service says nothing.
+    pub own_health: Option<Health>,
+    /// If it was just started, and is one.
+    pub container: Option<ContainerStatus>,
+}
+
+impl Job {
+    /// Runs the task to its end. Holding `orders` tells the agent that it is not over.
+    pub(super) async fn run(
+        mut self,
+        beginning: Beginning,
+        works: watch::Receiver<Arc<Work>>,
+        mut orders: watch::Receiver<Order>,
+    ) {
+        let id = self.task;
+        let mut versions = TaskVersions::new(&self.spec.grants);
+        let _ours =
+            self.containers.as_ref().map(|containers| containers.have(id, self.spec.networks()));
+        let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
+        let Some(mut begun) = begun else { return self.leave_volumes() };
+        self.reports.name_container(begun.container.take());
+        self.note_unaudited(&begun.delivered, &versions);
+        if let Some(health) = begun.own_health.take() {
+            // As if the service had said it: the next daemon is to know, too.
+            let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
+            self.spec = Arc::new(spec);
+        }
+        self.live(begun, versions, works, orders).await;
+    }
+
+    async fn live(
+        self,
+        Begun { delivered, mut running, ties, .. }: Begun,
+        mut versions: TaskVersions,
+        mut works: watch::Receiver<Arc<Work>>,
+        mut orders: watch::Receiver<Order>,
+    ) {
+        let id = self.task;
+        let engine = self.containers.as_ref().map(|containers| containers.engine.clone());
+        let asked = (running.prober(), engine);
+        // The daemon before this one may have found it well.
+        let mut health = health::watch(self.spec.health.clone(), asked, versions.is_healthy);
+        versions.is_healthy = *health.borrow_and_update() == Condition::Healthy;
+        let init_pid = running.init_pid();
+        self.keep(&versions, &delivered, init_pid, ties.as_ref());
+        self.report(&versions);
+        let outputs = gather(&self.setup.logs, id, &mut running);
+        let stop = running.stop_handle();
+        let (mut told, mut revoke_at) = (Order::Run, None);
+        if versions.unhealthy.is_some() {
+            // The daemon before this one may not have come to it.
+            self.stop(&stop, self.spec.stop.grace_ns).await;
+        }
+        let exit = loop {
+            let keep =
+                |versions: &TaskVersions| self.keep(versions, &delivered, init_pid, ties.as_ref());
+            tokio::select! {
+                exit = running.wait() => break exit,
+                work = self.next_news(&mut works, &versions), if told < Order::Revoke => {
+                    let signal = tokio::select! {
+                        biased;
+                        signal = self.deliver_again(work, &delivered, &mut versions, keep) => signal,
+                        // Its templates may wait for their turn.
+                        _ = next_order(&mut orders, told) => None,
+                    };
+                    if let Some(signal) = signal {
+                        stop.signal(signal.number().into()).await.ok();
+                    }
+                }
+                () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
+                    revoke_at = None;
+                    self.revoke(&delivered, &mut versions);
+                    keep(&versions);
+                }
+                now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
+                    let why = if let Condition::Unhealthy(why) = now { Some(why) } else { None };
+                    (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
+                    // First, or the next daemon would take its end for another one.
+                    keep(&versions);
+                    if let Some(why) = versions.unhealthy.as_ref().filter(|_| told == Order::Run) {
+                        tracing::info!(task = %id, why, "the task is unhealthy and is stopped");
+                        self.stop(&stop, self.spec.stop.grace_ns).await;
+                    } else if versions.unhealthy.is_none() {
+                        self.report(&versions);
+                    }
+                }
+                order = next_order(&mut orders, told), if told < Order::Kill => {
+                    if order == Order::Revoke {
+                        revoke_at = Some(Instant::now() + REVOKE_AFTER);
+                    }
+                    // Many programs take a second signal as an order to abort.
+                    if (std::mem::replace(&mut told, order), order) != (Order::Stop, Order::Revoke) {
+                        self.stop(&stop, order.grace_ns(self.spec.stop)).await;
+                    }
+                }
+            }
+        };
+        outputs.await;
+        drop(delivered);
+        self.setup.logs.end(id, self.setup.budget.for_ended());
+        self.leave_volumes();
+        self.report_end(&exit, told > Order::Run, versions.unhealthy, ties.is_some()).await;
+    }
+
+    /// Reports how the task ended. `is_kept` says that the supervisor has a record of it.
+    async fn report_end(
+        &self,
+        exit: &TaskExit,
+        is_stopped: bool,
+        unhealthy: Option<String>,
+        is_kept: bool,
+    ) {
+        let id = self.task;
+        let (state, error, code) = match (ending(exit, is_stopped), unhealthy) {
+            ((_, _, code), Some(why)) if !is_stopped => (TaskState::Failed, why, code),
+            (end, _) => end,
+        };
+        self.reports.ended(id, state, &error, code);
+        if is_kept {
+            // Until its end is known, the next daemon has to know that it ran.
+            let (supervisor, reports) = (self.setup.supervisor.clone(), self.reports.clone());
+            if reports.flush().await {
+                return handed_over_task::forget(&supervisor, id);
+            }
+            tokio::spawn(forget_once_said(supervisor, reports, id));
+        }
+    }
+
+    /// Starts the task, or takes it up. None if that did not come about, which is said.
+    async fn begin(
+        &self,
+        beginning: Beginning,
+        versions: &mut TaskVersions,
+        works: &watch::Receiver<Arc<Work>>,
+        orders: &mut watch::Receiver<Order>,
+    ) -> Option<Begun> {
+        let id = self.task;
+        let begun = match beginning {
+            Beginning::New(work) => {
+                let Some(begun) = self.start_unless_stopped(work, versions, works, orders).await
+                else {
+                    self.reports.ended(id, TaskState::Shutdown, "", None);
+                    return None;
+                };
+                begun
+            }
+            // What cannot be taken up ends with its last descriptor.
+            Beginning::Held(held) => self
+                .go_on(*held, versions)
+                .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
+        };
+        let failed = match begun {
+            Ok(mut begun) => {
+                let files = match begun.files.take() {
+                    Some(files) => Some(files),
+                    None => self.resume_files(versions).await,
+                };
+                if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
+                    self.tell_volumes(files);
+                }
+                return Some(begun);
+            }
+            Err(failed) => failed,
+        };
+        let code = match &failed {
+            RunError::Launch(launch) => Some(launch.exit_code()),
+            _ => None,
+        };
+        let why = coffer_os::error_chain::chain(&failed);
+        tracing::info!(task = %id, why, "task did not start");
+        self.reports.ended(id, TaskState::Rejected, &why, code);
+        None
+    }
+
+    /// Starts the task, unless it is stopped while its templates wait or its image is fetched.
+    async fn start_unless_stopped(
+        &self,
+        work: Arc<Work>,
+        versions: &mut TaskVersions,
+        works: &watch::Receiver<Arc<Work>>,
+        orders: &mut watch::Receiver<Order>,
+    ) -> Option<Result<Begun, RunError>> {
+        let preparing = async {
+            let start = self.charge.begin_start().await;
+            (start, self.prepare(newest(works, self.task, work), versions).await)
+        };
+        let (start, prepared) = tokio::select! {
+            biased;
+            _ = next_order(orders, Order::Run) => return None,
+            prepared = preparing => prepared,
+        };
+        let starting = async { self.start(prepared?, versions, works).await };
+        if self.spec.image.is_none() {
+            return Some(starting.await);
+        }
+        // Its image may take an hour to come.
+        drop(start);
+        self.reports.prepares(self.task);
+        tokio::select! {
+            begun = starting => Some(begun),
+            _ = next_order(orders, Order::Run) => None,
+        }
+    }
+
+    /// Waits until something that was granted to the task changed, and then for the task's turn.
+    /// Never returns once the agent has ended.
+    async fn next_news(
+        &self,
+        works: &mut watch::Receiver<Arc<Work>>,
+        versions: &TaskVersions,
+    ) -> Arc<Work> {
+        let is_news = |work: &Arc<Work>| {
+            work.assignments.get(&self.task).is_some_and(|one| versions.is_news(one))
+        };
+        let Ok(work) = works.wait_for(is_news).await.map(|work| Arc::clone(&work)) else {
+            return std::future::pending().await;
+        };
+        self.charge.take_turn().await;
+        newest(works, self.task, work)
+    }
+
+    /// Tells the command to end.
+    async fn stop(&self, stop: &StopHandle, grace_ns: u64) {
+        let signal = self.spec.stop.signal.number().into();
+        if let Err(error) = stop.stop(signal, Duration::from_nanos(grace_ns)).await {
+            tracing::debug!(task = %self.task, %error, "task ended before it was stopped");
+        }
+    }
+
+    /// Says that the task runs, and what it holds.
+    pub(super) fn report(&self, versions: &TaskVersions) {
+        let state = if versions.is_healthy { TaskState::Running } else { TaskState::Starting };
+        self.reports.runs(self.task, state, versions.held(), versions.seen);
+    }
+
+    /// Takes up a task that runs.
+    fn go_on(&self, held: HandedOverTask, versions: &mut TaskVersions) -> Result<Begun, RunError> {
+        let HandedOverTask { record, ties, files: mut delivered, .. } = held;
+        delivered.take();
+        *versions = record.versions;
+        let running = RunningTask::go_on(&ties, record.init_pid).map_err(RunError::Admit)?;
+        self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
+        tracing::info!(task = %self.task, "the task continues under this daemon");
+        Ok(Begun {
+            delivered,
+            files: None,
+            running,
+            ties: Some(ties),
+            own_health: None,
+            container: None,
+        })
+    }
+
+    /// Leaves the task with the supervisor as it is now.
+    fn keep(
+        &self,
+        versions: &TaskVersions,
+        delivered: &DeliveredFiles,
+        init_pid: u32,
+        ties: Option<&Ties>,
+    ) {
+        let Some(ties) = ties else { return };
+        let kinds = [Some(&delivered.secrets), delivered.configs.as_ref()];
+        let is_in_memory = kinds
+            .into_iter()
+            .flatten()
+            .all(|files| SavedBackend::of(files) == SavedBackend::Memory);
+        let mut versions = versions.clone();
+        if is_in_memory {
+            // Whoever has a file in memory open has it from the kernel alone.
+            versions.files.iter_mut().for_each(|file| file.former = None);
+            versions.drop_unused();
+        }
+        let record = Record {
+            spec: Arc::clone(&self.spec),
+            init_pid,
+            uid: self.lent.uid,
+            versions,
+            facts: self.facts.clone(),
+            here: self.here.clone(),
+            secrets: SavedBackend::of(&delivered.secrets),
+            configs: delivered.configs.as_ref().map(SavedBackend::of),
+        };
+        if let Err(error) = record.keep(&self.setup.supervisor, self.task, ties, delivered) {
+            tracing::warn!(task = %self.task, %error, "the task would stop with this daemon");
+            // An older record would bring older secrets back.
+            handed_over_task::forget(&self.setup.supervisor, self.task);
+        }
+    }
+}
+
+/// Keeps what the next daemon has to know of an end for as long as no manager does.
+async fn forget_once_said(supervisor: SupervisorClient, reports: Reports, id: TaskId) {
+    while !reports.flush().await {}
+    handed_over_task::forget(&supervisor, id);
+}
+
+/// Returns the latest assignments, unless a change of the node's role has emptied them.
+fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, earlier: Arc<Work>) -> Arc<Work> {
+    let latest = Arc::clone(&works.borrow());
+    if latest.assignments.contains_key(&task) { latest } else { earlier }
+}
+
+/// How the task is from now on. Never done once nobody asks any more.
+async fn next_condition(
+    health: &mut watch::Receiver<Condition>,
+    files: &DeliveredFiles,
+) -> Condition {
+    let changed = async {
+        match health.changed().await {
+            Ok(()) => health.borrow_and_update().clone(),
+            Err(_) => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        changed = changed => changed,
+        () = files.secrets.ended() => {
+            Condition::Unhealthy("task: its secrets were ended by somebody on its node".to_owned())
+        }
+    }
+}
+
+/// What the agent says after it `told` something. To end, once it is gone.
+async fn next_order(orders: &mut watch::Receiver<Order>, told: Order) -> Order {
+    match orders.wait_for(|order| *order > told).await.map(|order| *order) {
+        Ok(order) => order,
+        Err(_) if told < Order::End => Order::End,
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Reads a task's output into its ring until both streams have ended.
+fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Output = ()> + use<> {
+    let streams = running.take_output().map(|output| {
+        let out = tokio::spawn(copy(logs.clone(), id, Stream::Stdout, output.stdout));
+        let err = tokio::spawn(copy(logs.clone(), id, Stream::Stderr, output.stderr));
+        (out, err)
+    });
+    async move {
+        if let Some((out, err)) = streams {
+            // Both end with the task's last process; a panic in them was reported where it happened.
+            out.await.ok();
+            err.await.ok();
+        }
+    }
+}
+
+async fn copy(logs: Logs, id: TaskId, stream: Stream, mut from: impl AsyncRead + Unpin) {
+    let mut chunk = vec![0; OUTPUT_CHUNK];
+    while let Ok(length @ 1..) = from.read(&mut chunk).await {
+        logs.push(id, stream, &chunk[..length]);
+    }
+    logs.finish(id, stream);
+}
+
+/// How a task ended, in Swarm's terms.
+fn ending(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
+    let (failure, code) = match exit {
+        TaskExit::Exited(0) => (None, Some(0)),
+        TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),
+        TaskExit::Signalled(signal) => {
+            (Some(format!("task: ended by signal {signal}")), Some(128 + signal))
+        }
+        TaskExit::OutOfMemory { is_at_own_limit } => {
+            let text = if *is_at_own_limit {
+                "task: out of memory: it reached its --limit-memory"
+            } else {
+                "task: out of memory: all tasks of its node together reached cofferd's --tasks-memory, or the machine had none left"
+            };
+            (Some(text.to_owned()), Some(137))
+        }
+        TaskExit::Lost(reason) => (Some(format!("task: lost: {reason}")), None),
+    };
+    match failure {
+        _ if stopping => (TaskState::Shutdown, String::new(), code),
+        None => (TaskState::Complete, String::new(), code),
+        Some(error) => (TaskState::Failed, error, code),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ending_daemon_waits_for_no_task_longer_than_half_a_minute() {
+        let week = 7 * 86_400;
+        for (order, asked, expected) in
+            [(Order::Stop, week, week), (Order::End, week, 30), (Order::End, 10, 10)]
+        {
+            let stop = Stop { grace_ns: asked * 1_000_000_000, ..Stop::default() };
+            assert_eq!(order.grace_ns(stop), expected * 1_000_000_000, "{order:?} {asked}");
+        }
+    }
+}

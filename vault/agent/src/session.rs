@@ -1,0 +1,165 @@
+//! A node's session with the leader, from the node's side.
+
+use std::time::Duration;
+
+use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_TOLD_MAX, NODE_MESSAGE_BYTES_MAX};
+use coffer_core::node::{Availability, Described, Role};
+use coffer_core::time::Timestamp;
+use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
+use coffer_proto::swarmkit::{self, node_spec};
+use coffer_storage::worker::Peer;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use super::assignments::{Assignments, Reporter};
+
+/// A session that was begun.
+pub struct Session {
+    client: DispatcherClient<Channel>,
+    id: String,
+}
+
+/// What the leader tells, one after the other.
+pub struct Tidings(Streaming<swarmkit::SessionMessage>);
+
+/// What a node is told.
+pub struct News {
+    pub role: Role,
+    pub availability: Availability,
+    pub managers: Vec<Peer>,
+    /// The root bundle in PEM; empty if nothing is said of it.
+    pub roots: String,
+    /// Whether it is to have a newer certificate.
+    pub is_renewal_wanted: bool,
+}
+
+fn description(said: &Described) -> swarmkit::NodeDescription {
+    let machine = &said.machine;
+    let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    swarmkit::NodeDescription {
+        hostname: said.hostname.clone(),
+        platform: Some(swarmkit::Platform {
+            architecture: machine.architecture.clone(),
+            os: machine.os.clone(),
+        }),
+        resources: Some(swarmkit::Resources {
+            nano_cpus: signed(machine.nano_cpus),
+            memory_bytes: signed(machine.memory_bytes),
+        }),
+        engine: Some(swarmkit::EngineDescription {
+            engine_version: said.engine_version.clone(),
+            labels: machine.labels.as_map().clone(),
+        }),
+        tls_info: None,
+        coffer_level: said.level.0,
+        coffer_runs_images: machine.runs_images,
+        coffer_engine_silent_since: machine.engine_silent_since.map_or(0, Timestamp::nanos),
+        coffer_is_rootless: machine.is_rootless,
+    }
+}
+
+/// Begins a session by saying what this node is and which bundle it believes, and gives what the node is told first.
+pub async fn begin(
+    channel: Channel,
+    said: &Described,
+    trusted: &str,
+) -> Result<(Session, Tidings, News), Status> {
+    let mut client =
+        DispatcherClient::new(channel).max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
+    let tls_info = Some(swarmkit::NodeTlsInfo { trust_root: trusted.as_bytes().to_vec() });
+    let description = swarmkit::NodeDescription { tls_info, ..description(said) };
+    let request =
+        swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
+    let mut stream = client.session(request).await?.into_inner();
+    let first = stream.message().await?.ok_or_else(ended)?;
+    let session = Session { client, id: first.session_id.clone() };
+    Ok((session, Tidings(stream), news(first)?))
+}
+
+fn ended() -> Status {
+    Status::unavailable("the manager ended the session")
+}
+
+impl Tidings {
+    /// Waits for what is told next.
+    pub(crate) async fn next(&mut self) -> Result<News, Status> {
+        news(self.0.message().await?.ok_or_else(ended)?)
+    }
+}
+
+impl Session {
+    /// What this node is to do.
+    pub async fn assignments(&mut self) -> Result<Assignments, Status> {
+        let request = swarmkit::AssignmentsRequest { session_id: self.id.clone() };
+        let mut client = self.client.clone().max_decoding_message_size(ASSIGNMENT_BYTES_MAX);
+        Ok(Assignments::new(client.assignments(request).await?.into_inner()))
+    }
+
+    pub(crate) fn reporter(&self) -> Reporter {
+        Reporter { client: self.client.clone(), session_id: self.id.clone() }
+    }
+
+    /// Says that this node leaves.
+    pub async fn leave(&mut self) -> Result<(), Status> {
+        let session_id = self.id.clone();
+        let request = swarmkit::HeartbeatRequest {
+            session_id,
+            coffer_leaves: true,
+            ..swarmkit::HeartbeatRequest::default()
+        };
+        self.client.heartbeat(request).await.map(drop)
+    }
+
+    /// Says that this node is there, and what it is now if that may change. Gives when to say so again.
+    pub async fn beat(&mut self, said: &Described) -> Result<Duration, Status> {
+        let request = swarmkit::HeartbeatRequest {
+            session_id: self.id.clone(),
+            coffer_description: said.machine.runs_images.then(|| description(said)),
+            ..swarmkit::HeartbeatRequest::default()
+        };
+        let period = self.client.heartbeat(request).await?.into_inner().period.unwrap_or_default();
+        let secs = u64::try_from(period.seconds).unwrap_or(0);
+        Ok(Duration::new(secs, u32::try_from(period.nanos).unwrap_or(0).min(999_999_999)))
+    }
+}
+
+impl Session {
+    /// Says that this node has that bundle on its disk now.
+    pub(crate) async fn trusts(&mut self, roots: &str) -> Result<(), Status> {
+        let request = swarmkit::HeartbeatRequest {
+            session_id: self.id.clone(),
+            coffer_trusts: roots.as_bytes().to_vec(),
+            ..swarmkit::HeartbeatRequest::default()
+        };
+        self.client.heartbeat(request).await?;
+        Ok(())
+    }
+}
+
+fn news(message: swarmkit::SessionMessage) -> Result<News, Status> {
+    let garbled = || Status::internal("the manager's word does not read");
+    let node = message.node.ok_or_else(garbled)?;
+    let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| garbled())? {
+        swarmkit::NodeRole::Worker => Role::Worker,
+        swarmkit::NodeRole::Manager => Role::Manager,
+    };
+    let spec = node.spec.unwrap_or_default();
+    let availability = match node_spec::Availability::try_from(spec.availability) {
+        Ok(node_spec::Availability::Active) => Availability::Active,
+        Ok(node_spec::Availability::Pause) => Availability::Pause,
+        Ok(node_spec::Availability::Drain) => Availability::Drain,
+        Err(_) => return Err(garbled()),
+    };
+    let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
+    let rotate = i32::from(swarmkit::issuance_status::State::Rotate);
+    let peers = message.managers.into_iter().filter_map(|one| one.peer);
+    let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
+    let roots = String::from_utf8(message.root_ca).map_err(|_| garbled())?;
+    Ok(News {
+        role,
+        availability,
+        managers: peers.take(MANAGERS_TOLD_MAX).collect(),
+        roots,
+        is_renewal_wanted: issuance == rotate,
+    })
+}

@@ -1,0 +1,185 @@
+//! What a daemon before this one left with the supervisor: the file systems that tasks read, first of all, and the tasks.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use coffer_fusefs::ram::RamFiles;
+use coffer_fusefs::{File, FileSystem, PidNamespace, Published, StartError};
+use coffer_runner::supervisor::FILES;
+use coffer_runner::supervisor::client::SavedDescriptors;
+
+use super::delivery::{
+    DeliveredDirectory, FileBackend, Means, OwnFileSystem, WAITERS, options, waiters,
+};
+use super::handed_over_task::{HandedOverTask, SavedBackend, SavedTask, VisibleFiles};
+use super::task_files::DeliveredFiles;
+
+/// What tasks see was not taken over.
+#[derive(Debug, thiserror::Error)]
+pub enum HeldError {
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error("what the daemon before this one left cannot be taken up")]
+    Io(#[from] io::Error),
+}
+
+/// All of it that is of use.
+pub struct Inherited {
+    /// The file system that tasks share, if there was one.
+    pub shared: Option<Arc<FileSystem>>,
+    pub tasks: Vec<HandedOverTask>,
+}
+
+/// Who waits for changes, by what the supervisor calls them.
+type Waiting = BTreeMap<String, Vec<u64>>;
+
+/// Goes on with what a daemon before this one showed to tasks. Whoever reads meanwhile waits for this. A task that
+/// cannot be shown its files again ends.
+pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, HeldError> {
+    let (mut waiting, mut files, mut left) = (Waiting::new(), None, Vec::new());
+    for one in kept {
+        if one.key == FILES {
+            files = Some(one);
+        } else if one.key.starts_with(WAITERS) {
+            let numbers = one.note.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok());
+            waiting.insert(one.key, numbers.map(u64::from_le_bytes).collect());
+        } else {
+            let key = one.key.clone();
+            left.extend(SavedTask::read(one).unwrap_or_else(|error| {
+                tracing::error!(key, %error, "a task cannot be recovered and is stopped");
+                means.supervisor.forget(&key);
+                None
+            }));
+        }
+    }
+    let mut shown = Vec::new();
+    for task in left {
+        match task.visible_files() {
+            Ok(seen) => shown.push((task, seen)),
+            Err(error) => {
+                tracing::error!(%error, "a task's files cannot be restored");
+                task.end(&means.supervisor);
+            }
+        }
+    }
+    // Whoever waits is answered in the moment in which a file system goes on, and is to be written down.
+    for (task, _) in &shown {
+        let service = task.record.facts.as_ref().map(|facts| facts.service);
+        for tree in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
+            tree.subtree().into_iter().for_each(|id| means.opens.reads(id, task.id, service));
+        }
+    }
+    let shared = files.map(|files| resume(files, &shown, &waiting, means)).transpose()?;
+    let tasks = shown.into_iter().filter_map(|(task, seen)| {
+        let id = task.id;
+        again(task, seen, (shared.as_ref(), &waiting), means)
+            .inspect_err(|error| {
+                tracing::error!(task = %id, %error, "a task's files cannot be restored");
+                super::handed_over_task::forget(&means.supervisor, id);
+            })
+            .ok()
+    });
+    let tasks = tasks.collect();
+    Ok(Inherited { shared, tasks })
+}
+
+/// The file system that tasks share, with all that they see.
+fn resume(
+    kept: SavedDescriptors,
+    tasks: &[(SavedTask, VisibleFiles)],
+    waiting: &Waiting,
+    means: &Means,
+) -> Result<Arc<FileSystem>, HeldError> {
+    let broken = || io::Error::from(io::ErrorKind::InvalidData);
+    let (key, offered) = kept.note.split_first_chunk::<16>().ok_or_else(broken)?;
+    let offered = offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(broken)?;
+    let published = tasks.iter().flat_map(|(task, VisibleFiles { now, former, namespace })| {
+        let secrets = (task.record.secrets, &now.secrets, former.as_ref().map(|one| &one.secrets));
+        let configs = task.record.configs.zip(now.configs.as_ref()).map(|(kind, files)| {
+            (kind, files, former.as_ref().and_then(|former| former.configs.as_ref()))
+        });
+        [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, former)| {
+            let (files, former, namespace) = (files.clone(), former.cloned(), namespace.clone());
+            match kind {
+                SavedBackend::Shared(id) => Some(Published { id, files, former, namespace }),
+                SavedBackend::Alone { .. } | SavedBackend::Memory => None,
+            }
+        })
+    });
+    let left = left_of(kept.files, offered, waiting.get(WAITERS))?;
+    let system = FileSystem::resume(options(*key, None, means), left, published.collect())?;
+    Ok(Arc::new(system))
+}
+
+fn left_of(
+    files: Vec<OwnedFd>,
+    offered: u64,
+    waiters: Option<&Vec<u64>>,
+) -> io::Result<coffer_fusefs::SavedFileSystem> {
+    let mut files = files.into_iter();
+    let (Some(device), Some(root)) = (files.next(), files.next()) else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    Ok(coffer_fusefs::SavedFileSystem {
+        device,
+        root,
+        namespace: files.next(),
+        offered,
+        waiters: waiters.cloned().unwrap_or_default(),
+    })
+}
+
+/// A task with its files, wherever they are.
+fn again(
+    left: SavedTask,
+    VisibleFiles { now, former, namespace }: VisibleFiles,
+    seen: (Option<&Arc<FileSystem>>, &Waiting),
+    means: &Means,
+) -> Result<HandedOverTask, HeldError> {
+    let SavedTask { id, record, ties, descriptors: [of_secrets, of_configs] } = left;
+    let show = |kind, files, descriptors| {
+        let backend = backend(kind, files, descriptors, &namespace, seen, means)?;
+        Ok::<_, HeldError>(DeliveredDirectory::again(backend, means))
+    };
+    let (secrets_before, configs_before) =
+        former.map_or((None, None), |former| (Some(former.secrets), former.configs));
+    let secrets = show(record.secrets, (now.secrets, secrets_before), of_secrets)?;
+    let configs = record.configs.zip(now.configs);
+    let configs = configs.map(|(kind, now)| show(kind, (now, configs_before), of_configs));
+    let configs = configs.transpose()?;
+    Ok(HandedOverTask { id, record, ties, files: DeliveredFiles { secrets, configs } })
+}
+
+fn backend(
+    kind: SavedBackend,
+    (files, former): (Vec<File>, Option<Vec<File>>),
+    descriptors: Vec<OwnedFd>,
+    namespace: &PidNamespace,
+    (shared, waiting): (Option<&Arc<FileSystem>>, &Waiting),
+    means: &Means,
+) -> Result<FileBackend, HeldError> {
+    match kind {
+        SavedBackend::Shared(id) => {
+            // It was ended by somebody: what the task reads are errors.
+            let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
+            Ok(FileBackend::Shared(Arc::clone(shared), id))
+        }
+        SavedBackend::Alone { alone, key, offered } => {
+            let left = left_of(descriptors, offered, waiting.get(&waiters(Some(alone))))?;
+            let published = Published { id: alone.id, files, former, namespace: namespace.clone() };
+            let system =
+                FileSystem::resume(options(key, Some(alone), means), left, vec![published])?;
+            Ok(FileBackend::Alone(OwnFileSystem::resumed(system, alone, key, means)))
+        }
+        SavedBackend::Memory => {
+            let root = descriptors.into_iter().next();
+            let root = root.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
+            let resumed = RamFiles::resume(root)?;
+            // The daemon before may have died between what it wrote down and what it showed.
+            resumed.replace(&files)?;
+            Ok(FileBackend::Memory(resumed))
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The beginning of a task: its files, and then a command or a container that finds them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use coffer_core::assignment::Assignment;
+use coffer_core::service::{
+    ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, TaskSpec,
+};
+use coffer_core::task::ContainerStatus;
+use coffer_fusefs::{Inside, PidNamespace};
+use coffer_runner::{
+    Container, ContainerSpec, LaunchSpec, RunningTask, SecretVariable, TaskMounts, TaskUser,
+};
+use tokio::sync::watch;
+
+use super::containers::WAY;
+use super::delivery::Reader;
+use super::filling::Filler;
+use super::private_images::{self, Credential};
+use super::run::{Begun, Job};
+use super::run_error::RunError;
+use super::task_files::{DeliveredFiles, Files, links, owner};
+use super::task_versions::TaskVersions;
+use super::work::Work;
+use super::{container_settings, health, image_credentials};
+
+/// A task with its templates filled in.
+pub(super) struct Prepared {
+    texts: Texts,
+    files: Files,
+    registry: Option<Credential>,
+}
+
+struct Texts {
+    hostname: Option<String>,
+    env: Vec<String>,
+    /// The name and the options of a container.
+    container: Option<(String, ContainerOptions)>,
+}
+
+impl Texts {
+    fn fill(filler: &Filler<'_>) -> Result<Self, RunError> {
+        let spec = filler.spec();
+        let hostname = spec.hostname.as_ref().map(|name| filler.text(name.as_str())).transpose()?;
+        if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {
+            return Err(RunError::Hostname);
+        }
+        let container = spec.image.as_ref().map(|image| {
+            let name = filler.text("{{.Task.Name}}")?;
+            Ok::<_, RunError>((name, container_settings::filled(filler, &image.options)?))
+        });
+        Ok(Self { hostname, env: filler.env()?, container: container.transpose()? })
+    }
+
+    fn bytes(&self) -> usize {
+        self.env.iter().map(String::len).sum()
+    }
+}
+
+impl Job {
+    /// Opens the task's values and fills in its templates. This can be cancelled.
+    pub(super) async fn prepare(
+        &self,
+        work: Arc<Work>,
+        versions: &mut TaskVersions,
+    ) -> Result<Prepared, RunError> {
+        if let Some(assignment) = work.assignments.get(&self.task) {
+            versions.set_wanted(assignment);
+        }
+        let cost = self.open(&work.values, versions)?;
+        let registry = self.registry(&work)?;
+        // It may hold the manager, which a demotion closes.
+        drop(work);
+        let texts = self.recipient().fill(Texts::fill).await?;
+        let files = self.files(cost + texts.bytes(), versions).await?;
+        Ok(Prepared { texts, files, registry })
+    }
+
+    pub(super) async fn start(
+        &self,
+        Prepared { texts, mut files, registry }: Prepared,
+        versions: &mut TaskVersions,
+        works: &watch::Receiver<Arc<Work>>,
+    ) -> Result<Begun, RunError> {
+        let Texts { hostname, env, container } = texts;
+        let service = self.facts.as_ref().map(|facts| facts.service);
+        let reader = Reader { task: self.task, service, user: self.owner() };
+        let (delivery, wanted) = (&self.setup.delivery, self.spec.delivery);
+        let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
+        // They are no secrets: a file system of the task's own is not for them.
+        let wanted = if wanted == Delivery::Strict { Delivery::Shared } else { wanted };
+        let configs = files.configs.clone().map(|files| delivery.deliver(wanted, files, reader));
+        let configs = configs.transpose()?;
+        let (configs, config_mount) = configs.unzip();
+        versions.mark_shown();
+        let mounts = TaskMounts { secrets: mount, configs: config_mount };
+        let delivered = DeliveredFiles { secrets, configs };
+        let (mut own_health, mut started) = (None, None);
+        let mut running = match self.spec.image.as_ref().zip(container) {
+            None => self.command(env, hostname, mounts, &delivered).await?,
+            Some((image, (name, options))) => {
+                let container = self.contained((image, &options), name, env, hostname);
+                let made = self.container(&container, registry, mounts, &delivered).await?;
+                own_health = health::of_image(made.check());
+                // Its image may have taken an hour to come.
+                let now = Arc::clone(&works.borrow());
+                files = self.catch_up(now, &delivered, versions).await?.unwrap_or(files);
+                let id = made.id().to_owned();
+                let running = self.start_container(made, &delivered).await?;
+                started = Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
+                running
+            }
+        };
+        let ties = self.setup.supervisor.is_there().then(|| running.ties()).transpose();
+        let ties = ties.unwrap_or_else(|error| {
+            tracing::warn!(task = %self.task, %error, "the task will stop with this daemon");
+            None
+        });
+        Ok(Begun { delivered, files: Some(files), running, ties, own_health, container: started })
+    }
+
+    async fn command(
+        &self,
+        env: Vec<String>,
+        hostname: Option<String>,
+        mounts: TaskMounts,
+        files: &DeliveredFiles,
+    ) -> Result<RunningTask, RunError> {
+        let TaskSpec { command, workdir, limits, .. } = self.spec.as_ref();
+        let spec = LaunchSpec {
+            command: command.clone(),
+            env,
+            workdir: PathBuf::from(workdir.as_str()),
+            user: self.user()?,
+            hostname,
+            hide: self.setup.hide.clone(),
+            test: self.test(),
+            variables: self.variables(),
+            confinement: self.setup.confiner.confine(
+                &self.task.to_string(),
+                *limits,
+                &self.node_ports,
+            )?,
+        };
+        let prepared = coffer_runner::launch(&spec, mounts).await?;
+        let namespace = PidNamespace::of(prepared.init_pid()).map_err(RunError::Admit)?;
+        files.admit(&namespace.into()).map_err(RunError::Admit)?;
+        Ok(prepared.go().await?)
+    }
+
+    fn contained(
+        &self,
+        (image, options): (&Image, &ContainerOptions),
+        name: String,
+        env: Vec<String>,
+        hostname: Option<String>,
+    ) -> ContainerSpec {
+        let (repository, tag) = image.reference.parts();
+        ContainerSpec {
+            image: (repository.to_owned(), tag.to_owned()),
+            entrypoint: image.entrypoint.clone(),
+            arguments: self.spec.command.clone(),
+            workdir: Some(&self.spec.workdir)
+                .filter(|workdir| !workdir.is_root())
+                .map(|workdir| workdir.as_str().into()),
+            user: image.user.as_str().to_owned(),
+            env,
+            hostname,
+            labels: self.labels(&name, image.options.labels.as_map()),
+            settings: container_settings::with_network(
+                container_settings::settings(options),
+                options.networks.first(),
+                self.service_name(),
+            ),
+            links: links(&self.spec),
+            way: self.setup.run_dir.join(format!("{WAY}{}", self.task)),
+            test: self.test(),
+            uses_own_test: self.spec.health.is_none() && !image.options.has_no_health_check,
+            name,
+        }
+    }
+
+    /// With what its image is fetched, if the service says so.
+    fn registry(&self, work: &Work) -> Result<Option<Credential>, RunError> {
+        let Some((grant, image)) = self.spec.registry().zip(self.spec.image.as_ref()) else {
+            return Ok(None);
+        };
+        let (class, name) = (grant.class, grant.name.to_string());
+        let key = work.assignments.get(&self.task).and_then(Assignment::registry);
+        let value = key.map(|key| work.values.get(key)).transpose();
+        let value =
+            value.map_err(|source| RunError::Value { class, name: name.clone(), source })?;
+        let value = value.flatten().ok_or(RunError::Missing(class, name))?;
+        let header = image_credentials::header(&image.reference, value.content.expose())?;
+        Ok((!header.is_empty()).then_some(Credential { secret: grant.object, header }))
+    }
+
+    async fn container(
+        &self,
+        spec: &ContainerSpec,
+        registry: Option<Credential>,
+        mounts: TaskMounts,
+        files: &DeliveredFiles,
+    ) -> Result<Container, RunError> {
+        let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
+        containers.make_bridges(self.spec.networks()).await?;
+        let folder = &self.setup.private_images;
+        private_images::authorize(&containers.engine, folder, &spec.image, registry.as_ref())
+            .await?;
+        let header = registry.map(|credential| credential.header);
+        let container = Container::make(&containers.engine, spec, header, mounts).await?;
+        for other in self.spec.networks().iter().skip(1) {
+            let names = other.names(self.service_name());
+            containers.engine.connect(container.id(), &other.network, names).await?;
+        }
+        files.admit(&Inside::Container(container.id().into())).map_err(RunError::Admit)?;
+        Ok(container)
+    }
+
+    async fn start_container(
+        &self,
+        container: Container,
+        files: &DeliveredFiles,
+    ) -> Result<RunningTask, RunError> {
+        let id = container.id().to_owned();
+        let running = container.start().await?;
+        // One that is over already reads nothing any more; and the engine may count processes in a namespace of its own.
+        let is_inside = |pid: u32| {
+            let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
+            groups.is_ok_and(|groups| groups.contains(&id))
+        };
+        let first = PidNamespace::of(running.init_pid()).ok();
+        if let Some(namespace) = first.filter(|_| is_inside(running.init_pid())) {
+            files.admit(&namespace.into()).map_err(RunError::Admit)?;
+        }
+        Ok(running)
+    }
+
+    /// They are only shown: a task runs whether they are known or not.
+    async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
+        let Some(all) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
+            return Vec::new();
+        };
+        all.engine.ports(container).await.unwrap_or_default()
+    }
+
+    /// Shows a task that has not begun what it is to read by now.
+    async fn catch_up(
+        &self,
+        work: Arc<Work>,
+        delivered: &DeliveredFiles,
+        versions: &mut TaskVersions,
+    ) -> Result<Option<Files>, RunError> {
+        let assignment = work.assignments.get(&self.task);
+        if !assignment.is_some_and(|assignment| versions.set_wanted(assignment)) {
+            return Ok(None);
+        }
+        let cost = self.open(&work.values, versions)?;
+        drop(work);
+        let files = self.files(cost, versions).await?;
+        delivered.replace(files.clone()).map_err(RunError::Replace)?;
+        versions.mark_shown();
+        Ok(Some(files))
+    }
+
+    /// What Docker says of a task's container.
+    fn labels(&self, name: &str, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let service =
+            self.facts.as_ref().map_or_else(String::new, |facts| facts.service.to_string());
+        let labels = [
+            (coffer_runner::NODE_LABEL, self.here.node_id.clone()),
+            (coffer_runner::TASK_LABEL, self.task.to_string()),
+            ("com.docker.swarm.service.id", service),
+            ("com.docker.swarm.service.name", self.service_name().to_owned()),
+            ("com.docker.swarm.task", String::new()),
+            ("com.docker.swarm.task.name", name.to_owned()),
+        ];
+        // Its own stand behind: what the node goes by is not for a service to say.
+        let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value));
+        own.clone().into_iter().chain(labels).collect()
+    }
+
+    fn service_name(&self) -> &str {
+        self.facts.as_ref().map_or("", |facts| &facts.service_name)
+    }
+
+    fn test(&self) -> Vec<String> {
+        self.spec.health.as_ref().map_or_else(Vec::new, |health| health.test.clone())
+    }
+
+    /// Secrets that its command finds in its environment, too.
+    fn variables(&self) -> Vec<SecretVariable> {
+        let variable = |grant: &Grant| {
+            let name = grant.variable.as_ref()?.to_string();
+            let (secret, file) = (grant.name.to_string(), grant.name_in_directory()?.to_owned());
+            Some(SecretVariable { name, secret, file })
+        };
+        self.spec.grants.iter().filter_map(variable).collect()
+    }
+
+    /// Whom the task runs as.
+    fn user(&self) -> Result<TaskUser, RunError> {
+        match self.spec.user {
+            Some(_) if self.setup.is_rootless => Err(RunError::OneUser),
+            None if self.setup.is_rootless => Ok(TaskUser::Rootless),
+            None => Ok(TaskUser::Dynamic { uid: self.lent.uid, gid: self.lent.uid }),
+            Some(RunAs { uid, gid }) => Ok(TaskUser::Dynamic { uid, gid }),
+        }
+    }
+
+    /// Who owns its files unless somebody was named.
+    pub(super) fn owner(&self) -> (u32, u32) {
+        if self.setup.is_rootless { (0, 0) } else { owner(&self.spec, self.lent.uid) }
+    }
+}

@@ -1,0 +1,197 @@
+//! Reads what the engine says about a volume's containers, and restarts them.
+
+use std::fs;
+use std::os::fd::{AsFd as _, OwnedFd};
+
+use coffer_core::service::Signal;
+use coffer_core::time::Timestamp;
+use coffer_memory::sys;
+use coffer_os::error_chain::chain;
+use coffer_runner::{Engine, VolumeUser};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
+
+const CONTAINER_ID_BYTES: usize = 64;
+/// Begins the reason for a failed restart that left the container stopped.
+pub(super) const EXITED: &str = "it exited";
+
+/// The engine's description of one container.
+pub(super) struct Inspected(pub Value);
+
+impl Inspected {
+    /// Returns the time of the last start, which tells one run from the next.
+    pub(super) fn started(&self) -> &str {
+        self.0["State"]["StartedAt"].as_str().unwrap_or_default()
+    }
+
+    pub(super) fn started_secs(&self) -> u64 {
+        let whole_seconds = self.started().split('.').next().unwrap_or_default();
+        Timestamp::parse(whole_seconds).map_or(0, Timestamp::secs)
+    }
+
+    pub(super) fn pid(&self) -> Option<u64> {
+        self.0["State"]["Pid"].as_u64().filter(|pid| *pid != 0)
+    }
+
+    /// Returns `healthy` for a container without a health check.
+    pub(super) fn health(&self) -> &str {
+        self.0["State"]["Health"]["Status"].as_str().unwrap_or("healthy")
+    }
+
+    fn always_restarts(&self) -> bool {
+        let policy = &self.0["HostConfig"]["RestartPolicy"]["Name"];
+        *policy == "always" || *policy == "unless-stopped"
+    }
+
+    /// Opens the container's first process, if this daemon can see it.
+    fn process(&self) -> Option<OwnedFd> {
+        let pid = self.pid()?;
+        let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
+        // The number may have been reused, or belong to another PID namespace.
+        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        (container_in(&groups)? == self.0["Id"]).then_some(process)
+    }
+
+    /// Returns whether it should be running by its restart policy, and is not only because a
+    /// volume could not be mounted. `was_refused` says that this daemon refused one since boot.
+    pub(super) fn is_stranded(&self, was_refused: bool) -> bool {
+        let state = &self.0["State"];
+        let error = state["Error"].as_str().unwrap_or_default();
+        // The engine keeps errors across reboots. It retries a container that has run at each
+        // boot, so its failure to reach this daemon is recent; our own refusal may not be.
+        let is_ours = error.contains(super::UNAVAILABLE);
+        let was_unreachable = state["Status"] == "exited"
+            && (error.contains(&format!("plugin \"{DRIVER}\""))
+                || error.contains(&format!("{DRIVER}.sock")));
+        self.always_restarts()
+            && state["Running"] == false
+            && if is_ours { was_refused } else { was_unreachable }
+    }
+}
+
+/// Finds a container's ID in a `cgroup` file: `/docker/ID`, or `/system.slice/docker-ID.scope`.
+/// The first one counts, because a container can name the groups below its own.
+pub(super) fn container_in(groups: &str) -> Option<&str> {
+    let is_id = |word: &&str| {
+        word.len() == CONTAINER_ID_BYTES && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    groups.split(['/', '-', '.', '\n']).find(is_id)
+}
+
+/// Signals a container's first process.
+///
+/// The engine is asked only as a last resort: after any signal it treats the container as stopped
+/// by hand, and no longer starts it after a reboot.
+pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<(), String> {
+    let details = Inspected(engine.inspect(id).await.map_err(|error| chain(&error))?);
+    let number = signal.number().into();
+    match details.process() {
+        Some(process) => {
+            sys::signal_process(process.as_fd(), number).map_err(|error| error.to_string())
+        }
+        None => engine.signal(id, number).await.map_err(|error| chain(&error)),
+    }
+}
+
+/// Starts a container that exited after a restart, unless its policy shows that it was stopped by hand.
+pub(super) async fn revive(
+    engine: Engine,
+    user: VolumeUser,
+) -> Result<Option<(String, String)>, String> {
+    match engine.inspect(&user.id).await.map(Inspected) {
+        Ok(details) if !details.always_restarts() => restart(engine, user).await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Restarts a container, and waits until it is healthy and has stayed up for a while. Returns the
+/// ID and start time of the container that runs then.
+pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String, String), String> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    let id = if user.belongs_to_swarm() {
+        replace(&engine, &user, deadline).await?
+    } else {
+        engine.order(&user.id, "restart").await.map_err(|error| chain(&error))?;
+        user.id
+    };
+    let inspect = async || engine.inspect(&id).await.map(Inspected).map_err(|error| chain(&error));
+    let (first, since) = (inspect().await?, Instant::now());
+    while Instant::now() < deadline {
+        let now = inspect().await?;
+        let state = &now.0["State"];
+        if state["Status"] != "running" || now.started() != first.started() {
+            return Err(format!("{EXITED}; see: docker logs {}", user.name));
+        }
+        match now.health() {
+            "unhealthy" => return Err("it is unhealthy".to_owned()),
+            "healthy" if since.elapsed() >= RESTART_SETTLE => {
+                return Ok((id.clone(), now.started().to_owned()));
+            }
+            _ => sleep(RESTART_CHECK_EVERY).await,
+        }
+    }
+    Err(format!("it was not healthy within {} s", RESTART_TIMEOUT.as_secs()))
+}
+
+/// Stops a container of Docker Swarm, and returns the ID of its replacement. Restarting it would
+/// leave it running beside that replacement.
+async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
+    let list = async || engine.users_of(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
+    let known: Vec<String> = list().await?.into_iter().map(|one| one.id).collect();
+    engine.order(&user.id, "stop").await.map_err(|error| chain(&error))?;
+    let is_replacement = |one: &VolumeUser| {
+        one.swarm_service() == user.swarm_service()
+            && one.state != "created"
+            && !known.contains(&one.id)
+    };
+    while Instant::now() < deadline {
+        if let Some(replacement) = list().await?.into_iter().find(is_replacement) {
+            return Ok(replacement.id);
+        }
+        sleep(RESTART_CHECK_EVERY).await;
+    }
+    Err("Docker Swarm started no replacement on this node".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_container_cannot_pose_as_another() {
+        let (own, other) = ("a".repeat(64), "b".repeat(64));
+        for groups in [
+            format!("0::/docker/{own}/{other}\n"),
+            format!("0::/system.slice/docker-{own}.scope\n"),
+        ] {
+            assert_eq!(container_in(&groups), Some(own.as_str()));
+        }
+        assert_eq!(container_in("0::/user.slice\n"), None);
+    }
+
+    #[test]
+    fn only_containers_that_lost_their_volume_are_stranded() {
+        let ours = format!("VolumeDriver.Mount: volume shop {}: locked", super::super::UNAVAILABLE);
+        let absent = "error looking up volume plugin coffer: plugin \"coffer\" not found";
+        for (status, policy, error, was_refused, expected) in [
+            ("exited", "always", ours.as_str(), true, true),
+            ("exited", "unless-stopped", absent, false, true),
+            ("exited", "unless-stopped", &ours, false, false),
+            ("exited", "unless-stopped", "", true, false),
+            ("exited", "on-failure", &ours, true, false),
+            ("exited", "always", "port is already allocated", true, false),
+            ("created", "always", absent, false, false),
+        ] {
+            let container = Inspected(json!({
+                "State": {"Status": status, "Running": false, "Error": error},
+                "HostConfig": {"RestartPolicy": {"Name": policy}},
+            }));
+            assert_eq!(container.is_stranded(was_refused), expected, "{status} {policy} {error}");
+        }
+    }
+}

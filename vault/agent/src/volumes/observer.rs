@@ -1,0 +1,158 @@
+//! Sees the opens of volumes' files through fanotify.
+//!
+//! It only listens, so a reader never waits for this daemon. The price is that a short-lived
+//! process may be gone before it is looked at. Its container is then found by the mount that it used.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use coffer_audit::secret_access::{What, program_of, shortened};
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
+use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+use tokio::time::{sleep, timeout};
+
+use super::Volumes;
+use super::containers::{Inspected, container_in};
+
+/// Different opens that wait for their container's name. More are counted without their processes.
+const PENDING_MAX: usize = 4_096;
+/// The pause after each batch of events, which bounds the CPU that readers can cost.
+const PAUSE: Duration = Duration::from_millis(5);
+/// The least time between two lookups of container names.
+const RECORD_EVERY: Duration = Duration::from_secs(1);
+
+/// A fanotify group, and a thread that reads it.
+pub(super) struct Observer(Arc<Fanotify>);
+
+/// The evidence of where an open came from.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    Container(String),
+    Host,
+    Mount(u64),
+}
+
+/// Opens that wait for their container's name.
+#[derive(Default)]
+pub(super) struct Pending {
+    /// Each with the time of the first one, and their number.
+    opens: BTreeMap<(Origin, What), (Timestamp, u64)>,
+    /// A file on each mount in `opens`, so that its number is not given to another mount.
+    pins: BTreeMap<u64, OwnedFd>,
+}
+
+impl Observer {
+    pub(super) fn start(volumes: Weak<Volumes>) -> io::Result<Self> {
+        let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC;
+        // The kernel opens the file for each event, which would wait for a reader's lease.
+        let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
+        let group = Arc::new(Fanotify::init(flags, file_flags)?);
+        let own = Arc::clone(&group);
+        thread::Builder::new()
+            .name("volume-opens".to_owned())
+            .spawn(move || listen(&own, &volumes))?;
+        Ok(Self(group))
+    }
+
+    /// Starts to report the opens in a file system, through any mount of it.
+    pub(super) fn observe(&self, root: BorrowedFd<'_>) -> io::Result<()> {
+        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+        Ok(self.0.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
+    }
+}
+
+fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
+    loop {
+        let events = group.read_events();
+        let Some(volumes) = volumes.upgrade() else { return };
+        match events {
+            Ok(events) => events.iter().for_each(|event| take(&volumes, event)),
+            Err(nix::errno::Errno::EINTR) => {}
+            Err(_) => volumes.note_lost_opens(),
+        }
+        drop(volumes);
+        thread::sleep(PAUSE);
+    }
+}
+
+fn take(volumes: &Volumes, event: &FanotifyEvent) {
+    // An event without a file says that the kernel's queue overflowed.
+    let Some(file) = event.fd() else { return volumes.note_lost_opens() };
+    let pid = event.pid().cast_unsigned();
+    if pid == std::process::id() {
+        return;
+    }
+    let uid = fs::metadata(format!("/proc/{pid}")).map(|process| process.uid());
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    // Last, since it shows that the process was alive for the lines above.
+    let program = program_of(pid);
+    let Some(what) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat)) else {
+        return;
+    };
+    let origin = match container_in(&groups) {
+        Some(id) => Origin::Container(id.to_owned()),
+        None if !program.is_empty() => Origin::Host,
+        None => Origin::Mount(mount_of(file).unwrap_or(0)),
+    };
+    let detailed = What { pid, uid: uid.unwrap_or(what.uid), program, ..what.clone() };
+    let pending = &mut *volumes.pending.lock();
+    if let (Origin::Mount(mount), Ok(pin)) = (&origin, file.try_clone_to_owned()) {
+        pending.pins.entry(*mount).or_insert(pin);
+    }
+    let what = if pending.opens.len() < PENDING_MAX { detailed } else { what };
+    volumes.opened.notify_one();
+    pending.opens.entry((origin, what)).or_insert_with(|| (clock::now(), 0)).1 += 1;
+}
+
+/// Writes the observed opens to the audit with the names of their containers, and never returns.
+pub(super) async fn record(volumes: Arc<Volumes>) {
+    let mut names = BTreeMap::new();
+    loop {
+        volumes.opened.notified().await;
+        let Pending { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
+        let users = timeout(ENGINE_ANSWER_MAX, volumes.containers()).await;
+        let users = users.ok().and_then(Result::ok).unwrap_or_default();
+        let mut mounts = BTreeMap::new();
+        for user in users.iter().filter(|user| !pins.is_empty() && user.state != "exited") {
+            let details = timeout(ENGINE_ANSWER_MAX, volumes.engine.inspect(&user.id)).await;
+            let pid = details.ok().and_then(|details| Inspected(details.ok()?).pid());
+            mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
+        }
+        // A container that was removed a moment ago is still known from the round before.
+        let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
+        let before: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
+        for ((origin, what), (at, times)) in opens {
+            let name = match &origin {
+                Origin::Container(id) => names.get(id).or_else(|| before.get(id)).or(Some(id)),
+                Origin::Mount(mount) => mounts.get(mount).copied(),
+                Origin::Host => None,
+            };
+            let reader = match name {
+                Some(name) => format!("container {}", shortened(name)),
+                None if origin == Origin::Host => "host process".to_owned(),
+                None => "unidentified process".to_owned(),
+            };
+            volumes.opens.record_earlier(at, What { reader, ..what }, times);
+        }
+        drop(pins);
+        sleep(RECORD_EVERY).await;
+    }
+}
+
+fn mount_of(file: BorrowedFd<'_>) -> Option<u64> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
+}
+
+/// Returns the numbers of the mounts that a process sees.
+fn mounts_of(pid: u64) -> BTreeSet<u64> {
+    let mounts = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
+    let mounts = String::from_utf8_lossy(&mounts);
+    mounts.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect()
+}

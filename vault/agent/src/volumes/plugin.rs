@@ -1,0 +1,161 @@
+//! The plugin by which a Docker Engine asks for volumes: its protocol, over a socket that root alone can open.
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_http::unix;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::{Value, json};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+
+use super::{VolumeError, Volumes};
+
+/// What engines call it by, as the driver of a volume.
+const SOCKET: &str = "coffer.sock";
+const CONNECTIONS_MAX: usize = 64;
+/// Engines connect anew.
+const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Ends with it.
+pub struct Serving {
+    pub(super) accepting: AbortHandle,
+    pub(super) path: PathBuf,
+}
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        self.accepting.abort();
+        // Who connects would wait for whoever was there.
+        std::fs::remove_file(&self.path).ok();
+    }
+}
+
+/// Serves volumes in a directory of plugins, where engines look for them.
+pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Serving> {
+    std::fs::create_dir_all(folder)?;
+    let path = folder.join(SOCKET);
+    let socket = listen(&path)?;
+    tracing::info!(socket = %path.display(), "volumes of secrets are served to the Docker Engine");
+    let speak = move |stream| speak(stream, Arc::clone(&volumes));
+    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, speak)).abort_handle();
+    Ok(Serving { accepting, path })
+}
+
+/// A socket that root alone can open, in place of one that was left there.
+pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(_) | Ok(()) => {}
+    }
+    let socket = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(socket)
+}
+
+/// Speaks with so many at one time; more wait in the kernel.
+pub(super) async fn accept<Spoken>(
+    socket: UnixListener,
+    connections_max: usize,
+    speak: impl Fn(UnixStream) -> Spoken,
+) where
+    Spoken: Future<Output = ()> + Send + 'static,
+{
+    let places = Arc::new(Semaphore::new(connections_max));
+    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+        match socket.accept().await {
+            Ok((stream, _)) => {
+                let spoken = speak(stream);
+                tokio::spawn(async move {
+                    spoken.await;
+                    drop(place);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "a connection could not be accepted");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}
+
+async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
+    // Volumes are mounted where it is.
+    let Some(engine) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
+    let service = service_fn(move |request| {
+        let volumes = Arc::clone(&volumes);
+        async move { Ok::<_, Infallible>(answer(&volumes, engine, request).await) }
+    });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADERS_DEADLINE)
+        .serve_connection(TokioIo::new(stream), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "a connection of a Docker Engine broke");
+    }
+}
+
+async fn answer(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
+    let call = request.uri().path().trim_start_matches('/').to_owned();
+    let asked = unix::read(request.into_body()).await.ok();
+    let asked = asked.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(Value::Null);
+    let answer = told(volumes, engine, &call, &asked).await;
+    // Engines read errors out of this field.
+    let answer =
+        answer.unwrap_or_else(|error| json!({ "Err": coffer_os::error_chain::chain(&error) }));
+    let mut response = Response::new(answer.to_string());
+    let kind = hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
+    response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
+    response
+}
+
+async fn told(
+    volumes: &Volumes,
+    engine: i32,
+    call: &str,
+    asked: &Value,
+) -> Result<Value, VolumeError> {
+    let name = asked["Name"].as_str().unwrap_or_default();
+    let volume = |name: &str| {
+        Ok::<_, VolumeError>(json!({ "Name": name, "Mountpoint": volumes.path(name)? }))
+    };
+    match call {
+        "Plugin.Activate" => Ok(json!({ "Implements": ["VolumeDriver"] })),
+        "VolumeDriver.Capabilities" => Ok(json!({ "Capabilities": { "Scope": "local" } })),
+        // What it has, a service says.
+        "VolumeDriver.Create" => match asked["Opts"].as_object() {
+            Some(options) if !options.is_empty() => Err(VolumeError::Options),
+            _ => volumes.create(name).map(|()| json!({ "Err": "" })),
+        },
+        "VolumeDriver.Get" => Ok(json!({ "Volume": volume(name)?, "Err": "" })),
+        "VolumeDriver.Path" => volume(name),
+        "VolumeDriver.List" => {
+            let all =
+                volumes.names().iter().map(|name| volume(name)).collect::<Result<Vec<_>, _>>();
+            Ok(json!({ "Volumes": all?, "Err": "" }))
+        }
+        "VolumeDriver.Mount" => {
+            let place = volumes.mount(name, engine).await?;
+            volumes.changed.notify_one();
+            Ok(json!({ "Mountpoint": place, "Err": "" }))
+        }
+        // The next container may come at any moment.
+        "VolumeDriver.Unmount" => {
+            volumes.changed.notify_one();
+            Ok(json!({ "Err": "" }))
+        }
+        "VolumeDriver.Remove" => volumes.remove(name).map(|()| json!({ "Err": "" })),
+        _ => Err(VolumeError::Call(call.to_owned())),
+    }
+}

@@ -1,0 +1,120 @@
+//! The files that feed a volume, and the volume's own copy of them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+
+use coffer_audit::secret_access::{OpenLog, What};
+use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::task::Held;
+use coffer_fusefs::File;
+use coffer_fusefs::ram::RamFiles;
+use rustix::fs::{AtFlags, Stat};
+
+use super::observer::Observer;
+
+/// The revisions whose files are still recognized. An open is reported a moment after it happened.
+const REVISIONS_KNOWN: usize = 16;
+
+/// The files that one task has.
+#[derive(Clone)]
+pub struct Source {
+    pub task: TaskId,
+    pub service: ServiceId,
+    pub files: Vec<File>,
+}
+
+/// The files in memory that containers mount.
+pub(super) struct Volume {
+    pub files: RamFiles,
+    pub is_empty: bool,
+    /// Whether opens are recorded. Not known until this daemon has filled it.
+    pub is_observed: Option<bool>,
+    device: u64,
+    /// For each revision, the audit record of each file by its device and inode. Newest first.
+    revisions: VecDeque<BTreeMap<(u64, u64), What>>,
+}
+
+fn version_of(file: &File) -> Option<Held> {
+    Some(Held {
+        object: ObjectId::parse(&file.object).ok()?,
+        version: file.version.try_into().ok()?,
+    })
+}
+
+impl Source {
+    /// Returns the versions in the files, in order.
+    pub(super) fn held(&self) -> Vec<Held> {
+        self.files.iter().filter_map(version_of).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns a file, and the versions that went into it. A template may contain any of them.
+    pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<Held>)> {
+        let file = self.files.iter().find(|file| file.name.as_str() == name)?;
+        Some((file, if file.blend == 0 { vec![version_of(file)?] } else { self.held() }))
+    }
+
+    /// Returns the audit record of an open of one of the files.
+    pub(super) fn open_of(&self, file: &File) -> Option<What> {
+        Some(What::new((self.task, self.service), version_of(file)?))
+    }
+
+    /// Records that opens through the volume may be missing.
+    pub(super) fn note_gap(&self, opens: &OpenLog, reason: &str) {
+        opens.gaps((self.task, self.service), &self.held(), reason);
+    }
+}
+
+impl Volume {
+    /// Takes over the files that an earlier daemon left, or ones that were just created.
+    pub(super) fn of(files: RamFiles) -> io::Result<Self> {
+        Ok(Self {
+            is_empty: files.is_empty()?,
+            device: rustix::fs::fstat(files.root())?.st_dev,
+            files,
+            is_observed: None,
+            revisions: VecDeque::new(),
+        })
+    }
+
+    /// Replaces all files in one step.
+    pub(super) fn fill(
+        &mut self,
+        source: &Source,
+        observer: Option<&Observer>,
+        opens: &OpenLog,
+    ) -> io::Result<()> {
+        if self.is_observed.is_none() {
+            let observed = observer.map(|observer| observer.observe(self.files.root()));
+            self.is_observed = Some(matches!(observed, Some(Ok(()))));
+            if !self.is_empty {
+                source.note_gap(opens, "the volume stayed readable while cofferd was not running");
+            }
+        }
+        self.files.replace(&source.files)?;
+        self.is_empty = false;
+        if self.is_observed == Some(false) {
+            source.note_gap(opens, "this node cannot watch its volumes with fanotify");
+        }
+        let identify = |file: &File| {
+            let stat = rustix::fs::statat(self.files.root(), file.name.as_str(), AtFlags::empty());
+            Some((key_of(&stat.ok()?), source.open_of(file)?))
+        };
+        let revision = source.files.iter().filter_map(identify).collect();
+        self.revisions.push_front(revision);
+        self.revisions.truncate(REVISIONS_KNOWN);
+        Ok(())
+    }
+
+    pub(super) fn contains(&self, file: &Stat) -> bool {
+        file.st_dev == self.device
+    }
+
+    /// Returns the audit record for an open of a file, if it belongs to a recent revision.
+    pub(super) fn identify(&self, file: &Stat) -> Option<&What> {
+        self.revisions.iter().find_map(|revision| revision.get(&key_of(file)))
+    }
+}
+
+fn key_of(file: &Stat) -> (u64, u64) {
+    (file.st_dev, file.st_ino)
+}

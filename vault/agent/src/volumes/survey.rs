@@ -1,0 +1,187 @@
+//! Asks the engine and systemd which consumers run, and keeps the ledger up to date.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::volume::{Consumer, HolderKind, OnRotation};
+use coffer_os::error_chain::chain;
+use coffer_runner::VolumeUser;
+use tokio::time::timeout;
+
+use super::containers::Inspected;
+use super::ledger::{Ledger, Record};
+use super::units::{self, Unit};
+use super::{Inner, Volumes};
+
+/// The last known containers and units.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The containers with volumes, running or not, by ID.
+    pub containers: BTreeMap<String, VolumeUser>,
+    /// The details of running containers that opted in to something.
+    pub inspected: BTreeMap<String, Inspected>,
+    pub units: BTreeMap<String, Unit>,
+    /// Why the engine or systemd could not be asked the last time.
+    pub engine_error: Option<String>,
+    pub systemd_error: Option<String>,
+}
+
+/// A consumer of one volume, with what is needed to act on it.
+#[derive(Clone)]
+pub(super) struct Found {
+    pub volume: String,
+    /// The ID of the container, or the name of the unit.
+    pub id: String,
+    pub consumer: Consumer,
+    /// Set if it runs, and would get other versions if it started now.
+    pub is_outdated: bool,
+    /// Tells one run from the next. Empty unless it is up and healthy.
+    pub healthy_run: String,
+}
+
+impl Survey {
+    pub(super) async fn refresh(&mut self, volumes: &Arc<Volumes>) {
+        if volumes.serves_docker() {
+            let asked = timeout(ENGINE_ANSWER_MAX, self.refresh_containers(volumes)).await;
+            let error = asked.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
+            self.engine_error = error.map(|error| format!("cannot ask Docker: {error}"));
+        }
+        self.systemd_error = self.refresh_units(volumes).await.err();
+    }
+
+    async fn refresh_containers(&mut self, volumes: &Volumes) -> Result<(), String> {
+        let listed = volumes.containers().await.map_err(|error| chain(&error))?;
+        let mut inspected = BTreeMap::new();
+        for user in listed.iter().filter(|user| user.is_alive()) {
+            if user.has_bad_label()
+                && !self.containers.get(&user.id).is_some_and(VolumeUser::is_alive)
+            {
+                tracing::warn!(
+                    container = user.name,
+                    "the label coffer.on-rotation is ignored: expected 'restart' or a signal"
+                );
+            }
+            if user.on_rotation() != OnRotation::Nothing {
+                let details = volumes.engine.inspect(&user.id).await;
+                inspected.extend(details.ok().map(|details| (user.id.clone(), Inspected(details))));
+            }
+        }
+        self.containers = listed.into_iter().map(|user| (user.id.clone(), user)).collect();
+        self.inspected = inspected;
+        let ledger = &mut volumes.inner.lock().ledger;
+        let alive = self.containers.values().filter(|user| user.is_alive());
+        let mounts = alive.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
+        let records = mounts.map(|(user, volume)| {
+            let key = (user.id.clone(), volume.clone());
+            let record = self.record_of(user, &key, ledger);
+            (key, record)
+        });
+        ledger.containers = records.collect();
+        Ok(())
+    }
+
+    /// A container that opted in keeps the versions of its start until it is told of others.
+    fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
+        let (name, known) = (user.name.clone(), ledger.containers.get(key));
+        let Some(details) = self.inspected.get(&user.id) else {
+            return Record { name, ..known.cloned().unwrap_or_default() };
+        };
+        let at_start =
+            || ledger.shown.get(&key.1).map(|shown| shown.at(details.started_secs()).to_vec());
+        let held =
+            known.filter(|known| known.note == details.started()).map(|known| known.held.clone());
+        Record {
+            name,
+            held: held.or_else(at_start).unwrap_or_default(),
+            note: details.started().to_owned(),
+        }
+    }
+
+    async fn refresh_units(&mut self, volumes: &Volumes) -> Result<(), String> {
+        let (names, loads_before) = {
+            let inner = volumes.inner.lock();
+            let names: BTreeSet<String> =
+                inner.ledger.loads.keys().map(|(unit, _)| unit.clone()).collect();
+            (names, inner.loads_counted.clone())
+        };
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.units = units::show(names.into_iter().collect()).await?;
+        let inner = &mut *volumes.inner.lock();
+        inner.ledger.loads.retain(|(name, _), load| {
+            // The answer may be older than a load that came meanwhile.
+            let is_unchanged = inner.loads_counted.get(name) == loads_before.get(name);
+            let Some(unit) = self.units.get(name).filter(|_| is_unchanged) else { return true };
+            if load.note.is_empty() {
+                load.note.clone_from(&unit.invocation);
+            }
+            !unit.is_stopped && load.note == unit.invocation
+        });
+        let loaded: BTreeSet<&String> = inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
+        inner.loads_counted.retain(|unit, _| loaded.contains(unit));
+        Ok(())
+    }
+
+    /// Returns all consumers, by the ledger.
+    pub(super) fn consumers(&self, inner: &Inner) -> Vec<Found> {
+        let containers = inner.ledger.containers.iter();
+        let mut found: Vec<_> =
+            containers.map(|(key, record)| self.container(key, record, inner)).collect();
+        for ((name, credential), load) in &inner.ledger.loads {
+            if found.last().is_none_or(|last| last.id != *name) {
+                found.push(self.unit(name, &load.name));
+            }
+            let Some(one) = found.last_mut() else { continue };
+            one.consumer.held.extend(&load.held);
+            one.consumer.held.sort_unstable();
+            one.consumer.held.dedup();
+            // Without the credential, the unit would not start again.
+            let next = inner.source(&load.name).and_then(|source| source.credential(credential));
+            one.is_outdated |=
+                !one.healthy_run.is_empty() && next.is_some_and(|(_, held)| held != load.held);
+        }
+        found
+    }
+
+    fn container(&self, (id, volume): &(String, String), record: &Record, inner: &Inner) -> Found {
+        let shown = inner.ledger.shown.get(volume).map_or(&[][..], |shown| &shown.now);
+        let (user, details) = (self.containers.get(id), self.inspected.get(id));
+        let has_opted_in = !record.note.is_empty();
+        let held = if has_opted_in { record.held.clone() } else { shown.to_vec() };
+        let is_running = user.is_some_and(|user| user.state == "running");
+        let healthy = details.filter(|details| details.health() == "healthy");
+        let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
+        Found {
+            volume: volume.clone(),
+            id: id.clone(),
+            is_outdated: is_running && !shown.is_empty() && held != shown,
+            healthy_run: healthy.map(Inspected::started).unwrap_or_default().to_owned(),
+            consumer: Consumer {
+                kind: HolderKind::Container,
+                name: record.name.clone(),
+                held,
+                on_rotation,
+            },
+        }
+    }
+
+    fn unit(&self, name: &str, volume: &str) -> Found {
+        let unit = self.units.get(name).cloned().unwrap_or_default();
+        let on_rotation =
+            if unit.wants_restart { OnRotation::Restart } else { OnRotation::Nothing };
+        Found {
+            volume: volume.to_owned(),
+            id: name.to_owned(),
+            consumer: Consumer {
+                kind: HolderKind::Unit,
+                name: name.to_owned(),
+                held: Vec::new(),
+                on_rotation,
+            },
+            is_outdated: false,
+            healthy_run: if unit.is_active { unit.invocation } else { String::new() },
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tests of what feeds a volume, and of how long a mount waits for it.
+
+use super::*;
+
+pub(super) fn volumes_in(folder: &Path) -> Volumes {
+    let run = folder.join("run");
+    fs::create_dir(&run).unwrap();
+    let directories = Directories { run: &run, state: folder, plugins: folder };
+    Volumes::open(&directories, Engine::at(folder.join("docker.sock")), OpenLog::default()).unwrap()
+}
+
+pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
+    let service = coffer_core::id::ServiceId::from_entropy([9; 17]);
+    Source { task: TaskId::from_entropy([task; 17]), service, files }
+}
+
+#[test]
+fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
+    let folder = coffer_testkit::folder();
+    let volumes = volumes_in(folder.path());
+    volumes.tell("web", source(1, Vec::new()));
+    volumes.expect("web", source(3, Vec::new()).task);
+    volumes.refuse("web");
+    volumes.tell("web", source(3, Vec::new()));
+    volumes.tell("web", source(1, Vec::new()));
+    assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
+    volumes.tell("web", source(2, Vec::new()));
+    assert!(volumes.inner.lock().has("web"), "the service is not strict any more");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_is_waited_for_only_where_one_may_come() {
+    let folder = coffer_testkit::folder();
+    let volumes = volumes_in(folder.path());
+    volumes.create("web").unwrap();
+    let rows: [(Option<&[&str]>, Duration); 4] = [
+        (None, PATIENCE),
+        (Some(&["api", "web"]), PATIENCE),
+        (Some(&["api"]), ABSENT_PATIENCE),
+        (Some(&[]), ABSENT_PATIENCE),
+    ];
+    let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect();
+    for (assigned, expected) in rows {
+        assigned.map(names).into_iter().for_each(|services| volumes.assign(services));
+        let begun = Instant::now();
+        let refused = volumes.mount("web", 0).await;
+        let says_to_create = refused.unwrap_err().to_string().contains("coffer volume create");
+        assert_eq!(says_to_create, expected == ABSENT_PATIENCE, "{assigned:?}");
+        assert_eq!(begun.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
+    }
+}

@@ -1,0 +1,351 @@
+//! Follows this node's containers and units: reports them to the managers,
+//! tells the ones that opted in about rotations, and starts the ones that missed their volume.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::TaskId;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::task::Held;
+use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+use coffer_os::error_chain::chain;
+use coffer_runner::VolumeUser;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::containers::{self, Inspected};
+use super::ledger::Record;
+use super::survey::{Found, Survey};
+use super::{RESTART_SETTLE, Volumes, units};
+use crate::reports::Seats;
+
+/// Changes that come within this time are handled together.
+const GATHER: Duration = Duration::from_millis(100);
+/// The first pause after a change, since a container runs a moment after its volume was mounted.
+/// The pause doubles while nothing happens.
+const PAUSE_FIRST: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Nothing tells this daemon when a unit stops.
+const PAUSE_MAX_WITH_UNITS: Duration = Duration::from_secs(4);
+/// How long stopped containers are examined after a sign that one may have missed its volume.
+const RECOVERY_WINDOW: Duration = Duration::from_mins(2);
+
+/// The outcome of a restart: the ID and start time of the container that runs now, if it is one.
+type Restarted = Result<Option<(String, String)>, String>;
+
+struct Watcher {
+    volumes: Arc<Volumes>,
+    seats: Seats,
+    tasks_unaudited: bool,
+    survey: Survey,
+    /// For each volume, the consumer that is being restarted, and the versions that it will get.
+    restarting: BTreeMap<String, (Found, Vec<Held>)>,
+    restarts: JoinSet<(String, Restarted)>,
+    /// For each volume with a failure, the healthy run of that consumer, and when it was first seen.
+    recovered: BTreeMap<String, (String, Instant)>,
+    recover_until: Instant,
+    /// The last report that the managers accepted.
+    sent: Option<(VolumeReport, Instant)>,
+}
+
+/// Runs for as long as this node is in a cluster.
+pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, seats: Seats, tasks_unaudited: bool) {
+    let Some(volumes) = volumes else { return std::future::pending().await };
+    let mut watcher = Watcher {
+        volumes,
+        seats,
+        tasks_unaudited,
+        survey: Survey::default(),
+        restarting: BTreeMap::new(),
+        restarts: JoinSet::new(),
+        recovered: BTreeMap::new(),
+        recover_until: Instant::now() + RECOVERY_WINDOW,
+        sent: None,
+    };
+    let mut pause = PAUSE_FIRST;
+    loop {
+        let longest = watcher.round().await;
+        tokio::select! {
+            () = sleep(pause.min(longest)) => pause = PAUSE_MAX.min(pause * 2),
+            () = watcher.volumes.changed.notified() => {
+                sleep(GATHER).await;
+                pause = PAUSE_FIRST;
+            }
+            Some(Ok((volume, outcome))) = watcher.restarts.join_next() => watcher.finish(&volume, outcome),
+        }
+    }
+}
+
+impl Watcher {
+    /// Does all that is due, and returns the longest acceptable pause.
+    async fn round(&mut self) -> Duration {
+        self.survey.refresh(&self.volumes).await;
+        self.start_stranded().await;
+        self.send_signals().await;
+        let found = self.survey.consumers(&self.volumes.inner.lock());
+        for (volume, failure) in self.clear_failures(&found) {
+            self.revive(volume, failure);
+        }
+        self.volumes.save_ledger();
+        let report = self.report(&found);
+        let is_busy = report.volumes.iter().any(|one| one.restart != Restart::Idle);
+        let Some(turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
+        // The files may have changed while the report was on its way.
+        if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&found)) {
+            for volume in turns {
+                self.restart_next(volume, &found);
+            }
+        }
+        match is_busy {
+            true => PAUSE_FIRST,
+            false if self.volumes.inner.lock().ledger.loads.is_empty() => PAUSE_MAX,
+            false => PAUSE_MAX_WITH_UNITS,
+        }
+    }
+
+    fn report(&self, found: &[Found]) -> VolumeReport {
+        let inner = self.volumes.inner.lock();
+        // A consumer counts with its old versions until its restart has proven good.
+        let restarting = self.restarting.values().map(|(one, _)| one);
+        let is_settled =
+            |one: &&Found| self.restarting.get(&one.volume).is_none_or(|(it, _)| it.id != one.id);
+        // A mounted volume is reported even without consumers, since a container may be starting.
+        let mounted = inner.ledger.shown.keys().filter(|name| inner.volumes.contains_key(*name));
+        let mut uses: BTreeMap<_, _> = mounted.map(|name| (name, VolumeUse::default())).collect();
+        for one in found.iter().filter(is_settled).chain(restarting) {
+            let entry = uses.entry(&one.volume).or_default();
+            entry.consumers.push(one.consumer.clone());
+            if wants_restart(one) {
+                entry.restart = Restart::Wanted;
+            }
+        }
+        for (volume, failure) in &inner.ledger.failures {
+            let reason = format!("{} failed after its restart: {}", failure.name, failure.note);
+            uses.entry(volume).or_default().restart = Restart::Failed(reason);
+        }
+        let named = |(volume, one): (&String, _)| VolumeUse {
+            volume: volume.clone(),
+            shown: inner.shown(volume),
+            ..one
+        };
+        // No container can have a volume that was never mounted.
+        let engine_error = self.survey.engine_error.as_ref().filter(|_| !inner.volumes.is_empty());
+        let report = VolumeReport {
+            serves_docker: self.volumes.serves_docker(),
+            tasks_unaudited: self.tasks_unaudited,
+            volumes_unaudited: inner
+                .volumes
+                .values()
+                .any(|volume| volume.is_observed == Some(false)),
+            blind_spot: engine_error
+                .or(self.survey.systemd_error.as_ref())
+                .cloned()
+                .unwrap_or_default(),
+            volumes: uses.into_iter().map(named).collect(),
+        };
+        report.bounded()
+    }
+
+    /// Sends the report if that is due. Returns the turns, or nothing if it has to be sent again.
+    async fn send(&mut self, report: VolumeReport, is_busy: bool) -> Option<Vec<String>> {
+        // The managers drop what they cannot relate to this node's tasks yet, so it is repeated.
+        let is_known = |(sent, at): &(VolumeReport, Instant)| {
+            *sent == report && (report.volumes.is_empty() || at.elapsed() < PAUSE_MAX)
+        };
+        if !is_busy && self.sent.as_ref().is_some_and(is_known) {
+            return Some(Vec::new());
+        }
+        self.sent = None;
+        let seat = self.seats.borrow_and_update().clone()?;
+        let answer = tokio::select! {
+            answer = timeout(WORKER_CALL_MAX, seat.report_volumes(&report)) => answer.ok()?,
+            // A manager that stops has to be released.
+            _ = self.seats.changed() => return None,
+        };
+        let turns =
+            answer.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
+        self.sent = Some((report, Instant::now()));
+        Some(turns)
+    }
+
+    fn restart_next(&mut self, volume: String, found: &[Found]) {
+        let next = found.iter().find(|one| one.volume == volume && wants_restart(one));
+        let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
+        tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
+        let (engine, id) = (self.volumes.engine.clone(), next.id.clone());
+        let container = self.survey.containers.get(&id).cloned();
+        self.begin(next.clone(), async move {
+            match container {
+                Some(user) => containers::restart(engine, user).await.map(Some),
+                None => units::restart(id).await.map(|()| None),
+            }
+        });
+    }
+
+    /// Gives other versions to a consumer that a restart left stopped. That needs no turn, because
+    /// it is down already.
+    fn revive(&mut self, volume: String, failure: Record) {
+        let Some((kind, name)) = failure.name.split_once(' ') else { return };
+        let found = |kind, id: &str| {
+            let (name, held) = (name.to_owned(), failure.held.clone());
+            let consumer = Consumer { kind, name, held, on_rotation: OnRotation::Restart };
+            let (volume, id) = (volume.clone(), id.to_owned());
+            Found { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
+        };
+        let is_it = |user: &&VolumeUser| {
+            user.name == name
+                && user.state == "exited"
+                && user.on_rotation() == OnRotation::Restart
+                && !user.belongs_to_swarm()
+                && failure.note.starts_with(containers::EXITED)
+        };
+        if kind == HolderKind::Unit.to_string() {
+            let revived = units::revive(name.to_owned());
+            self.begin(found(HolderKind::Unit, name), async { revived.await.map(|()| None) });
+        } else if let Some(user) = self.survey.containers.values().find(is_it).cloned() {
+            let one = found(HolderKind::Container, &user.id);
+            self.begin(one, containers::revive(self.volumes.engine.clone(), user));
+        }
+    }
+
+    fn begin(&mut self, one: Found, restart: impl Future<Output = Restarted> + Send + 'static) {
+        let volume = one.volume.clone();
+        if let Entry::Vacant(entry) = self.restarting.entry(volume.clone()) {
+            entry.insert((one, self.volumes.inner.lock().shown(&volume)));
+            self.restarts.spawn(async move { (volume, restart.await) });
+        }
+    }
+
+    fn finish(&mut self, volume: &str, outcome: Restarted) {
+        let Some((one, held)) = self.restarting.remove(volume) else { return };
+        let ledger = &mut self.volumes.inner.lock().ledger;
+        match outcome {
+            Ok(Some((id, started))) => {
+                let record = Record { name: one.consumer.name, held, note: started };
+                ledger.containers.insert((id, one.volume), record);
+            }
+            Ok(None) => {}
+            Err(reason) => {
+                let name = describe(&one);
+                tracing::error!(volume, name, reason, "a restart failed: no others follow");
+                ledger.failures.insert(one.volume, Record { name, held, note: reason });
+            }
+        }
+    }
+
+    /// A failure ends with the next rotation or rollback, or when its consumer stays up. Returns
+    /// the failures that other versions have ended, and whose consumers are still stopped.
+    fn clear_failures(&mut self, found: &[Found]) -> Vec<(String, Record)> {
+        let mut stopped = Vec::new();
+        let inner = &mut *self.volumes.inner.lock();
+        let mut recovered = std::mem::take(&mut self.recovered);
+        for (volume, failure) in inner.ledger.failures.clone() {
+            let is_it =
+                |one: &&Found| one.volume == volume && slot(&describe(one)) == slot(&failure.name);
+            let run = found
+                .iter()
+                .find(is_it)
+                .filter(|one| !one.is_outdated && !one.healthy_run.is_empty());
+            let known = recovered.remove(&volume);
+            let since = run.map(|one| match known {
+                Some((run, since)) if run == one.healthy_run => (run, since),
+                _ => (one.healthy_run.clone(), Instant::now()),
+            });
+            let shown = inner.shown(&volume);
+            let is_fixed =
+                since.as_ref().is_some_and(|(_, since)| since.elapsed() >= 2 * RESTART_SETTLE);
+            let is_superseded = !shown.is_empty() && shown != failure.held;
+            if !is_fixed && !is_superseded && !inner.is_absent(&volume) {
+                self.recovered.extend(since.map(|since| (volume, since)));
+                continue;
+            }
+            inner.ledger.failures.remove(&volume);
+            if is_superseded && !found.iter().any(|one| is_it(&one)) {
+                stopped.push((volume, failure));
+            }
+        }
+        stopped
+    }
+
+    async fn send_signals(&self) {
+        let found = self.survey.consumers(&self.volumes.inner.lock());
+        for one in found.into_iter().filter(|one| one.is_outdated) {
+            let user = self.survey.containers.get(&one.id);
+            let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
+            let shown = self.volumes.inner.lock().shown(&one.volume);
+            let sent = containers::signal(&self.volumes.engine, &one.id, signal).await;
+            let container = one.consumer.name;
+            if let Err(error) = sent {
+                tracing::warn!(container, error, "cannot signal a container");
+            } else if let Some(record) =
+                self.volumes.inner.lock().ledger.containers.get_mut(&(one.id, one.volume))
+            {
+                tracing::info!(container, "signaled a container after a rotation");
+                record.held = shown;
+            }
+        }
+    }
+
+    /// Docker does not retry a container whose volume could not be mounted, so this does.
+    async fn start_stranded(&mut self) {
+        let was_refused = std::mem::take(&mut self.volumes.inner.lock().has_refused_mount);
+        if was_refused || self.survey.engine_error.is_some() {
+            self.recover_until = Instant::now() + RECOVERY_WINDOW;
+        }
+        if Instant::now() > self.recover_until || self.survey.engine_error.is_some() {
+            return;
+        }
+        let is_candidate = |user: &&VolumeUser| {
+            ["exited", "created"].contains(&user.state.as_str()) && !user.belongs_to_swarm()
+        };
+        for user in self.survey.containers.values().filter(is_candidate) {
+            let Ok(details) = self.volumes.engine.inspect(&user.id).await else { continue };
+            let (was_refused, is_served) = {
+                let inner = self.volumes.inner.lock();
+                let mut names = user.volumes.iter();
+                (
+                    names.clone().any(|one| inner.ledger.failed_mounts.contains(one)),
+                    names.all(|one| inner.has(one)),
+                )
+            };
+            if !Inspected(details).is_stranded(was_refused) {
+                continue;
+            }
+            self.recover_until = Instant::now() + RECOVERY_WINDOW;
+            let container = &user.name;
+            if !is_served {
+                continue;
+            }
+            if let Err(error) = self.volumes.engine.order(&user.id, "start").await {
+                tracing::warn!(container, error = chain(&error), "cannot start a container");
+            } else {
+                tracing::info!(container, "started a container that had missed its volume");
+            }
+        }
+    }
+}
+
+fn wants_restart(one: &Found) -> bool {
+    one.is_outdated && one.consumer.on_rotation == OnRotation::Restart
+}
+
+fn describe(one: &Found) -> String {
+    format!("{} {}", one.consumer.kind, one.consumer.name)
+}
+
+/// Returns a name without the task ID that Docker Swarm appends, which each replacement changes.
+fn slot(name: &str) -> &str {
+    let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
+    parts.map_or(name, |(slot, _)| slot)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn replacements_of_a_swarm_container_share_its_slot() {
+        assert_eq!(super::slot("web.1.0k3v9a7zq1x8m2c5b4n6d0f1g"), "web.1");
+        assert_eq!(super::slot("shop.service"), "shop.service");
+    }
+}

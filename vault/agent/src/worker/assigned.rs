@@ -1,0 +1,156 @@
+//! What the managers gave this worker to do, with the values for it in guarded memory, and the way to say how it
+//! goes. Both outlive sessions: tasks go on with what they have while no manager is reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use coffer_core::assignment::{Assignment, Assignments};
+use coffer_core::command::TaskReport;
+use coffer_core::id::{ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::service::TaskSpec;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::assignments::{AssignmentUpdate, Reporter};
+use crate::{Values, Work};
+
+pub struct Assigned {
+    works: watch::Sender<Arc<Work>>,
+    /// None while there is no session.
+    reporter: watch::Sender<Option<Reporter>>,
+}
+
+impl Default for Assigned {
+    fn default() -> Self {
+        Self { works: watch::Sender::new(Arc::default()), reporter: watch::Sender::new(None) }
+    }
+}
+
+impl Assigned {
+    pub(crate) fn works(&self) -> watch::Receiver<Arc<Work>> {
+        self.works.subscribe()
+    }
+
+    pub fn has(&self, task: TaskId) -> bool {
+        self.works.borrow().assignments.contains_key(&task)
+    }
+
+    /// Says how tasks do, once there is a session.
+    pub async fn report(&self, reports: &[TaskReport]) -> Result<(), String> {
+        let telling = async {
+            let mut reporters = self.reporter.subscribe();
+            // The sender is this very struct's.
+            let reporter =
+                reporters.wait_for(Option::is_some).await.ok().and_then(|one| one.clone());
+            let mut reporter = reporter.ok_or("the worker ended")?;
+            reporter.report(reports).await.map_err(|status| status.message().to_owned())
+        };
+        timeout(WORKER_CALL_MAX, telling).await.map_err(|_| "no answer in time".to_owned())?
+    }
+
+    /// Returns the way to report, while there is a session.
+    pub(crate) fn reporter(&self) -> Option<Reporter> {
+        self.reporter.borrow().clone()
+    }
+
+    /// Sessions come and go.
+    pub(super) fn through(&self, reporter: Option<Reporter>) {
+        self.reporter.send_replace(reporter);
+    }
+
+    /// Takes part of what a manager says; all of it counts with the last part.
+    pub(super) fn take(&self, sheet: &mut Sheet, given: AssignmentUpdate) {
+        if given.is_whole {
+            *sheet = Sheet::default();
+        }
+        for (task, assignment) in given.tasks {
+            match assignment {
+                Some(assignment) => {
+                    let assignment = sheet.share(assignment);
+                    sheet.assignments.insert(task, assignment)
+                }
+                None => sheet.assignments.remove(&task),
+            };
+        }
+        for (key, value) in given.values {
+            match value {
+                Some(value) => sheet.values.insert(key, value),
+                None => sheet.values.remove(&key),
+            };
+        }
+        if !given.goes_on {
+            sheet.forget_unused();
+            let (assignments, values) = (sheet.assignments.clone(), sheet.values.clone());
+            let values = Values::Opened(values);
+            self.works.send_replace(Arc::new(Work { assignments, values, is_told: true }));
+        }
+    }
+}
+
+/// What was said in one session so far.
+#[derive(Default)]
+pub(super) struct Sheet {
+    assignments: Assignments,
+    values: BTreeMap<coffer_core::assignment::ValueKey, crate::Value>,
+    /// The labels and specifications of each service, so that its tasks share one copy.
+    shared: BTreeMap<ServiceId, (Labels, Vec<Weak<TaskSpec>>)>,
+}
+
+impl Sheet {
+    /// Replaces the large parts of an assignment with equal ones that are here already.
+    fn share(&mut self, mut assignment: Assignment) -> Assignment {
+        let Some(facts) = assignment.facts.as_mut().map(Arc::make_mut) else { return assignment };
+        let (labels, specs) = self.shared.entry(facts.service).or_default();
+        if *labels != facts.labels {
+            labels.clone_from(&facts.labels);
+        }
+        facts.labels = labels.clone();
+        if let Some(spec) = &mut assignment.spec {
+            specs.retain(|known| known.strong_count() > 0);
+            match specs.iter().filter_map(Weak::upgrade).find(|known| known == spec) {
+                Some(known) => *spec = known,
+                None => specs.push(Arc::downgrade(spec)),
+            }
+        }
+        assignment
+    }
+
+    fn forget_unused(&mut self) {
+        let facts = self.assignments.values().filter_map(|task| task.facts.as_ref());
+        let used: BTreeSet<_> = facts.map(|facts| facts.service).collect();
+        self.shared.retain(|service, _| used.contains(service));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::assignment::Facts;
+    use coffer_core::task::TaskState;
+
+    use super::*;
+
+    #[test]
+    fn the_tasks_of_a_service_share_its_specification() {
+        let mut sheet = Sheet::default();
+        let [one, other] = [1, 2].map(|slot| {
+            let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
+            sheet.share(Assignment {
+                spec: Some(Arc::default()),
+                facts: Some(Arc::new(Facts {
+                    service,
+                    service_name: "web".into(),
+                    labels,
+                    slot,
+                    team: String::new(),
+                })),
+                desired: TaskState::Running,
+                reached: TaskState::Assigned,
+                versions: Vec::new(),
+                seen: 0,
+            })
+        });
+        assert!(Arc::ptr_eq(&one.spec.unwrap(), &other.spec.unwrap()));
+    }
+}

@@ -1,0 +1,342 @@
+//! One log of records on the disk. The files are sealed (`storage::log`), which keeps out all but root. Against root each record
+//! holds the digest of the one before: whoever has a later digest, and keeps it elsewhere, can tell whether any was changed.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, mpsc};
+
+use coffer_core::audit::{self, Head, Report};
+use coffer_core::time::Timestamp;
+use coffer_os::entropy;
+use coffer_storage::folder::Folder;
+use coffer_storage::log::{
+    self, Chance, Fault, LogError, LogKey, LogReader, LogWriter, Position, Record as Stored,
+    Renewal, Submission,
+};
+use coffer_storage::watch::Pulse;
+use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
+
+use super::filter::Matcher;
+use super::summary::{Probe, Summary};
+use super::{Filter, Page, Record, Span};
+
+/// Small files, since each start makes three. A batch is read as a whole, so batches are small, too.
+const OPTIONS: log::Options =
+    log::Options { segment_bytes: 2 << 20, batch_bytes: 128 << 10, keep_bytes: 0 };
+/// Bytes of records that are handed to the writer at once.
+const SUBMISSION_BYTES: usize = 32 << 10;
+/// Runs of records that are read for one page: some 20 ms of a processor.
+const PAGE_RUNS_MAX: usize = 64;
+/// A page ends behind the record that takes it past so many bytes.
+const PAGE_BYTES: usize = 64 << 10;
+
+/// The reader's side. It shows only what is on the disk.
+pub struct Chain {
+    index: Mutex<Index>,
+    reader: LogReader,
+    folder: Arc<dyn Folder>,
+    key: LogKey,
+    pub(super) renewal: Renewal,
+}
+
+/// The writer's side.
+pub(super) struct Writer {
+    pub chain: Arc<Chain>,
+    log: LogWriter,
+}
+
+#[derive(Default)]
+struct Index {
+    /// Records up to this one are gone.
+    dropped: u64,
+    links: Links,
+    summaries: VecDeque<Summary>,
+}
+
+/// Follows the digests from record to record.
+#[derive(Clone, Copy, Default)]
+struct Links {
+    head: Head,
+    broken_at: u64,
+}
+
+impl Links {
+    fn follow(&mut self, number: u64, bytes: &[u8]) {
+        // What the oldest one builds on is gone.
+        if self.head.number != 0
+            && Record::previous(bytes).is_some_and(|named| *named != self.head.digest)
+        {
+            self.broken_at = number;
+        }
+        self.head = head_of(number, bytes);
+    }
+}
+
+fn head_of(number: u64, bytes: &[u8]) -> Head {
+    let mut context = Context::new(&SHA256);
+    context.update(&number.to_le_bytes());
+    context.update(bytes);
+    Head { number, digest: context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes") }
+}
+
+impl Index {
+    /// A record of a newer version is kept and counted, and not shown.
+    fn add(&mut self, number: u64, record: Option<&Record>) {
+        let at = record.map(|record| record.at);
+        let at = at.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
+        if !self.summaries.back().is_some_and(|summary| summary.has_room(at)) {
+            self.summaries.push_back(Summary::new(number, at));
+        }
+        let summary = self.summaries.back_mut().expect("there is one by now");
+        summary.last = number;
+        record.inspect(|record| summary.add(record));
+    }
+
+    fn drop_up_to(&mut self, number: u64) {
+        self.dropped = number;
+        self.summaries.drain(..self.summaries.partition_point(|summary| summary.last <= number));
+        self.links.head.number = self.links.head.number.max(number);
+    }
+
+    /// The next numbers that may match, from one on.
+    fn run(&self, probe: &Probe<'_>, from: u64, is_backwards: bool) -> Option<RangeInclusive<u64>> {
+        let may_match = |summary: &&Summary| probe.may_match(summary);
+        if is_backwards {
+            let end = self.summaries.partition_point(|summary| summary.first <= from);
+            let found = self.summaries.range(..end).rfind(may_match)?;
+            return Some(found.first..=found.last.min(from));
+        }
+        let start = self.summaries.partition_point(|summary| summary.last < from);
+        let found = self.summaries.range(start..).find(may_match)?;
+        Some(found.first.max(from)..=found.last)
+    }
+}
+
+impl Chain {
+    /// Reads all files, and shows each record.
+    pub(super) fn open(
+        place: log::Place,
+        key: LogKey,
+        (fault, pulse): (fn(&Fault), Pulse),
+        show: &mut dyn FnMut(&Record),
+    ) -> Result<Writer, LogError> {
+        let (entropy, fault) =
+            (Box::new(entropy::random::<32>), Box::new(move |failed| fault(&failed)));
+        let (mut index, folder) = (Index::default(), Arc::clone(&place.folder));
+        // One at a time: a full audit is larger than all else that is read at a start.
+        let mut visit = |position, bytes: &[u8]| {
+            let record = Record::decode(number_at(position), bytes);
+            index.links.follow(number_at(position), bytes);
+            index.add(number_at(position), record.as_ref());
+            record.as_ref().inspect(|record| show(record));
+        };
+        let (recovered, log) = log::open_with(
+            place,
+            key.clone(),
+            OPTIONS,
+            Chance { entropy, fault, pulse },
+            &mut visit,
+        )?;
+        index.drop_up_to(recovered.purged.map_or(0, number_at));
+        let (reader, renewal) = (log.reader(), log.renewal());
+        let chain = Arc::new(Self { index: Mutex::new(index), reader, folder, key, renewal });
+        Ok(Writer { chain, log })
+    }
+
+    pub(super) fn oldest_disk_key(&self) -> Option<usize> {
+        self.reader.oldest_generation()
+    }
+
+    /// The number of the last record.
+    pub fn last(&self) -> u64 {
+        self.index.lock().links.head.number
+    }
+
+    /// Returns the numbers of the records that are kept.
+    pub(super) fn numbers(&self) -> RangeInclusive<u64> {
+        let index = self.index.lock();
+        index.dropped + 1..=index.links.head.number
+    }
+
+    pub(super) fn records(&self, numbers: RangeInclusive<u64>) -> io::Result<Vec<Record>> {
+        let read = self.read(numbers)?.into_iter();
+        Ok(read.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
+    }
+
+    /// The next records that match.
+    pub fn page(&self, filter: &Filter, span: Span) -> io::Result<Page<Record>> {
+        let matcher = Matcher::of(filter);
+        let probe = Probe::of(&matcher);
+        let index = self.index.lock();
+        let first_at = index.summaries.front().map(|summary| summary.earliest).unwrap_or_default();
+        let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
+        drop(index);
+        let (mut room, end) = (PAGE_BYTES, if span.is_backwards { page.first } else { page.last });
+        for _ in 0..PAGE_RUNS_MAX {
+            if page.is_at_end() || page.records.len() >= span.limit || room == 0 {
+                break;
+            }
+            let index = self.index.lock();
+            let (run, dropped) = (index.run(&probe, page.next, span.is_backwards), index.dropped);
+            drop(index);
+            if dropped >= page.first {
+                // Begun anew, it tells of the gap.
+                return self.page(filter, span);
+            }
+            let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
+            let Some(run) = run.filter(|run| !run.is_empty()) else {
+                page.pass(span, end);
+                break;
+            };
+            let mut entries = self.read(run)?;
+            if span.is_backwards {
+                entries.reverse();
+            }
+            let mut entries = entries.into_iter();
+            while page.records.len() < span.limit
+                && room > 0
+                && let Some((number, bytes)) = entries.next()
+            {
+                page.pass(span, number);
+                let record = Record::decode(number, &bytes);
+                let record = record.filter(|record| matcher.matches(record.at, record.terms()));
+                room = room.saturating_sub(record.as_ref().map_or(0, |_| bytes.len()));
+                page.records.extend(record);
+            }
+        }
+        Ok(page)
+    }
+
+    /// All of these records; or none, if some were dropped meanwhile.
+    fn read(&self, numbers: RangeInclusive<u64>) -> io::Result<Vec<(u64, Vec<u8>)>> {
+        let (first, last) = numbers.into_inner();
+        let entries = self.reader.read(first - 1..last, usize::MAX)?;
+        if entries.last().is_some_and(|(position, _)| number_at(*position) == last) {
+            return Ok(entries
+                .into_iter()
+                .map(|(position, bytes)| (number_at(position), bytes))
+                .collect());
+        }
+        let is_dropped = self.index.lock().dropped >= first;
+        is_dropped
+            .then(Vec::new)
+            .ok_or_else(|| io::Error::other(format!("record {last} is missing")))
+    }
+
+    /// How it stands, and what it has at an earlier number.
+    pub fn report(&self, earlier: u64) -> io::Result<Report> {
+        loop {
+            let index = self.index.lock();
+            let (first, Links { head, broken_at }) = (index.dropped + 1, index.links);
+            drop(index);
+            let is_kept = |number| (first..=head.number).contains(&number);
+            let read = |number| is_kept(number).then(|| self.read(number..=number)).transpose();
+            let (oldest, found) =
+                (read(first)?.unwrap_or_default(), read(earlier)?.unwrap_or_default());
+            if self.index.lock().dropped >= first {
+                continue;
+            }
+            let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
+            let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
+            let found = found.first().map(|(number, bytes)| head_of(*number, bytes));
+            let broken_at = if broken_at > first { broken_at } else { 0 };
+            return Ok(Report {
+                chain: audit::Chain { first, first_at, head, broken_at },
+                earlier: found.unwrap_or(Head { number: earlier, digest: [0; 32] }),
+            });
+        }
+    }
+
+    /// Reads all files again, so that a report tells of them as they are now. Stops soon once nobody wants it.
+    pub fn verify(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), LogError> {
+        let read = || {
+            let (mut links, last) = (Links::default(), self.last());
+            self.read_all(&mut |number, bytes| links.follow(number, bytes), is_wanted)?;
+            let is_whole = links.head.number >= last || self.index.lock().dropped >= last;
+            is_whole
+                .then_some(links)
+                .ok_or_else(|| LogError::NewestMissing { file: format!("record {last}") })
+        };
+        // Files that are dropped while they are read look broken.
+        let links = read().or_else(|_| read())?;
+        let known = &mut self.index.lock().links.broken_at;
+        *known = links.broken_at.max(*known);
+        Ok(())
+    }
+
+    pub(super) fn read_all(
+        &self,
+        visit: &mut dyn FnMut(u64, &[u8]),
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), LogError> {
+        let mut visit = |position, bytes: &[u8]| visit(number_at(position), bytes);
+        log::read_all(self.folder.as_ref(), &self.key, &mut visit, is_wanted).map(drop)
+    }
+}
+
+impl Writer {
+    /// Returns once they are on the disk.
+    pub(super) fn append(&self, records: &[&Record]) {
+        if records.is_empty() {
+            return;
+        }
+        let before = self.chain.index.lock().links.head;
+        let (mut head, mut entries, mut bytes) = (before, Vec::new(), 0);
+        for record in records {
+            if bytes >= SUBMISSION_BYTES {
+                self.log.submit(Submission { records: std::mem::take(&mut entries), done: None });
+                bytes = 0;
+            }
+            let encoded = record.encode(&head.digest);
+            (head, bytes) = (head_of(head.number + 1, &encoded), bytes + encoded.len());
+            entries.push(Stored::Entry(position_of(head.number), encoded));
+        }
+        if self.store(entries) {
+            let mut index = self.chain.index.lock();
+            index.links.head = head;
+            (before.number + 1..)
+                .zip(records)
+                .for_each(|(number, record)| index.add(number, Some(record)));
+        }
+    }
+
+    /// The records that are older than this, but for the last of them: it shows that they were (`Report::losses`).
+    pub(super) fn older_than(&self, secs: u64) -> RangeInclusive<u64> {
+        let index = self.chain.index.lock();
+        let expired = index.summaries.iter().take_while(|summary| summary.latest.secs() < secs);
+        index.dropped + 1..=expired.last().map_or(0, |summary| summary.last - 1)
+    }
+
+    /// The oldest records, for which so many bytes have no room.
+    pub(super) fn beyond(&self, bytes: u64) -> RangeInclusive<u64> {
+        let last = self.chain.reader.last_beyond(bytes).map_or(0, |index| index + 1);
+        self.chain.index.lock().dropped + 1..=last
+    }
+
+    pub(super) fn drop_up_to(&self, number: u64) {
+        self.chain.index.lock().drop_up_to(number);
+        self.store(vec![Stored::Purge(position_of(number))]);
+    }
+
+    /// A disk that fails ends the process, by the log's own rule.
+    fn store(&self, records: Vec<Stored>) -> bool {
+        let (sender, flushed) = mpsc::channel();
+        let done = move |result: io::Result<()>| {
+            // The receiver waits below.
+            sender.send(result.is_ok()).ok();
+        };
+        self.log.submit(Submission { records, done: Some(Box::new(done)) });
+        flushed.recv().unwrap_or(false)
+    }
+}
+
+/// Where a record stands: the log counts from 0, records are counted from 1.
+fn position_of(number: u64) -> Position {
+    Position { term: 0, node: 0, index: number.saturating_sub(1) }
+}
+
+fn number_at(position: Position) -> u64 {
+    position.index + 1
+}

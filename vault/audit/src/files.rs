@@ -1,0 +1,124 @@
+//! Where the audit's logs are on the disk, and what readers get once they are open.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use coffer_core::audit::Log;
+use coffer_storage::log::{Fault, LogError, LogKey, MarkFile, Place};
+use coffer_storage::watch::Pulse;
+
+use super::Record;
+use super::chain::{Chain, Writer};
+use super::sink::Sinks;
+
+/// With more files than this, a start does not wait until they are read. These take up to a second.
+const FILES_AWAITED_MAX: usize = 48;
+
+/// All that is needed to open the logs. That of changes is in the folder itself.
+pub(super) struct Home {
+    pub place: Place,
+    pub key: LogKey,
+    pub fault: fn(&Fault),
+    pub pulses: [Pulse; 3],
+}
+
+/// The readers' side of the open logs.
+pub(super) struct Files {
+    pub chains: [Arc<Chain>; 3],
+    pub rescued: [OnceLock<Arc<Chain>>; 3],
+    pub sinks: Sinks,
+}
+
+/// The files, once they have been read.
+#[derive(Default)]
+pub(super) struct Opened {
+    /// `None` if that failed.
+    files: OnceLock<Option<Files>>,
+    is_renewal_due: AtomicBool,
+}
+
+pub(super) fn failed(call: &'static str) -> impl Fn(io::Error) -> LogError {
+    move |source| LogError::Io { call, file: "audit".into(), source }
+}
+
+impl Home {
+    fn names(&self) -> Result<Vec<String>, LogError> {
+        self.place.folder.names().map_err(failed("listing"))
+    }
+
+    pub(super) fn is_large(&self) -> Result<bool, LogError> {
+        let names = self.names()?;
+        let mut files = names.len();
+        for folder in names.iter().filter_map(|name| name.strip_suffix(".mark")) {
+            let names = self.place.folder.folder(folder).and_then(|folder| folder.names());
+            files += names.map_err(failed("listing"))?.len();
+        }
+        Ok(files > FILES_AWAITED_MAX)
+    }
+
+    /// Reads a log, and shows each of its records.
+    pub(super) fn open(&self, log: Log, show: &mut dyn FnMut(&Record)) -> Result<Writer, LogError> {
+        if log != Log::Changes {
+            return self.open_folder(log, log.name(), show);
+        }
+        let pulse = log.of(&self.pulses).clone();
+        Chain::open(self.place.clone(), self.key.clone(), (self.fault, pulse), show)
+    }
+
+    pub(super) fn has_rescued(&self, log: Log) -> Result<bool, LogError> {
+        Ok(self.names()?.contains(&format!("{}.mark", log.rescued_name())))
+    }
+
+    pub(super) fn open_rescued(
+        &self,
+        log: Log,
+        show: &mut dyn FnMut(&Record),
+    ) -> Result<Writer, LogError> {
+        self.open_folder(log, log.rescued_name(), show)
+    }
+
+    fn open_folder(
+        &self,
+        log: Log,
+        name: &str,
+        show: &mut dyn FnMut(&Record),
+    ) -> Result<Writer, LogError> {
+        let mark =
+            MarkFile { folder: Arc::clone(&self.place.folder), name: format!("{name}.mark") };
+        let place =
+            Place { folder: self.place.folder.folder(name).map_err(failed("opening"))?, mark };
+        let context = [&self.key.context, name.as_bytes()].concat();
+        let (key, pulse) = (LogKey { context, ..self.key.clone() }, log.of(&self.pulses).clone());
+        Chain::open(place, key, (self.fault, pulse), show)
+    }
+}
+
+impl Files {
+    pub(super) fn all_chains(&self) -> impl Iterator<Item = &Arc<Chain>> {
+        self.chains.iter().chain(self.rescued.iter().filter_map(OnceLock::get))
+    }
+}
+
+impl Opened {
+    pub(super) fn get(&self) -> Option<&Files> {
+        self.files.get()?.as_ref()
+    }
+
+    pub(super) fn wait(&self) -> Option<&Files> {
+        self.files.wait().as_ref()
+    }
+
+    /// Wakes all who wait. Only the first call counts.
+    pub(super) fn set(&self, files: Option<Files>) {
+        if self.files.set(files).is_ok() && self.is_renewal_due.load(Ordering::SeqCst) {
+            self.renew();
+        }
+    }
+
+    /// Makes each log continue under the newest disk key, now or once it is open.
+    pub(super) fn renew(&self) {
+        self.is_renewal_due.store(true, Ordering::SeqCst);
+        self.get().into_iter().flat_map(Files::all_chains).for_each(|chain| chain.renewal.order());
+    }
+}

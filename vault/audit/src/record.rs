@@ -1,0 +1,398 @@
+//! One audit record, and its bytes (`docs/formats.md`, "Audit"). The newest version is written, and all are read.
+
+use std::sync::Arc;
+
+use coffer_core::access::{Call, Who};
+use coffer_core::attribution::{Attribution, Note};
+use coffer_core::audit::Log;
+use coffer_core::command::{Actor, ObjectKind};
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_pki::client::Holder;
+use coffer_pki::issued::Record as Issued;
+
+/// The first versions with the node, with certificates that were issued, with the caller's certificate, with a number of
+/// calls, and with who it was.
+const WITH_NODE: u8 = 2;
+const WITH_ISSUED: u8 = 3;
+const WITH_CLIENT: u8 = 4;
+const WITH_TIMES: u8 = 5;
+const WITH_ATTRIBUTION: u8 = 6;
+/// With the digest of the record before, an address, a note, and the names of what was removed.
+const WITH_PREVIOUS: u8 = 7;
+/// With the versions of the objects, and the user who logged in.
+const VERSION: u8 = 8;
+/// In place of a node that is not known.
+const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
+const ID_BYTES: usize = 25;
+/// Objects of one record. A change of more has several records; any other call is told by its first ones.
+const OBJECTS_MAX: usize = 1_000;
+/// The same for a change that was refused: whoever asks for it again and again is not to fill the files by that.
+const REFUSED_OBJECTS_MAX: usize = 10;
+/// What can be removed. The place in this list is stored.
+const KINDS: [ObjectKind; 4] =
+    [ObjectKind::Secret, ObjectKind::Config, ObjectKind::Service, ObjectKind::Node];
+
+/// Who called what, with what outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Counted from 1 in each log, without holes.
+    pub number: u64,
+    pub at: Timestamp,
+    pub actor: Actor,
+    /// Without its note: the actor has that.
+    pub attribution: Attribution,
+    pub touched: Vec<ObjectId>,
+    /// The version of each touched object, for calls that are about versions.
+    pub versions: Vec<u32>,
+    /// gRPC's code.
+    pub outcome: u32,
+    pub request: Option<[u8; 16]>,
+    /// The log index, for calls that went through the log.
+    pub index: u64,
+    /// The certificates that its entry gave out.
+    pub issued: Vec<Arc<Issued>>,
+    pub removed: Vec<Removed>,
+    /// How many calls it stands for.
+    pub times: u32,
+}
+
+/// What an object was called. Its removal is its last record, so the name outlasts all others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Removed {
+    pub kind: ObjectKind,
+    pub id: ObjectId,
+    pub name: String,
+}
+
+impl Record {
+    /// Of one call that succeeded, and named nothing.
+    pub fn new(at: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
+        let mut attribution = attribution.unwrap_or_default();
+        let of_state = std::mem::take(&mut attribution.note);
+        if actor.note.as_str().is_empty() {
+            actor.note = of_state;
+        }
+        let (touched, versions, issued, removed) = Default::default();
+        Self {
+            number: 0,
+            at,
+            actor,
+            attribution,
+            touched,
+            versions,
+            outcome: 0,
+            request: None,
+            index: 0,
+            issued,
+            removed,
+            times: 1,
+        }
+    }
+
+    /// What the audit says of itself.
+    pub(super) fn notice(at: Timestamp, detail: String) -> Self {
+        Self::new(at, Actor::NOBODY, Some(Attribution { detail, ..Attribution::default() }))
+    }
+
+    /// Whether it says that older records were dropped.
+    pub(super) fn is_drop_notice(&self) -> bool {
+        self.has_no_caller() && self.attribution.detail.starts_with("dropped records ")
+    }
+
+    /// Whether the cluster did this by itself.
+    pub fn has_no_caller(&self) -> bool {
+        self.actor.call == 0 && self.outcome == 0
+    }
+
+    /// The call as people are shown it.
+    pub fn call(&self) -> &'static str {
+        match Call::path_of_number(self.actor.call) {
+            Some(path) => path,
+            None if !self.has_no_caller() => "",
+            None if !self.versions.is_empty() => "canary",
+            None if self.issued.is_empty() => "audit",
+            None => "certificate issued",
+        }
+    }
+
+    /// Where it belongs. Reads and logins go through Raft's log, too, but are far too many to stand among changes.
+    pub fn log(&self) -> Log {
+        if self.outcome != 0 {
+            return Log::Calls;
+        }
+        let call = Call::from_number(self.actor.call);
+        let gives_keys =
+            matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
+        let is_read = || {
+            matches!(call, Some(Call::SecretsRead | Call::AccessLogout))
+                || call.map(Call::who) == Some(Who::Login)
+        };
+        match self.index {
+            _ if self.has_no_caller() => Log::Changes,
+            0 if gives_keys => Log::Reads,
+            0 => Log::Calls,
+            _ if is_read() => Log::Reads,
+            _ => Log::Changes,
+        }
+    }
+
+    /// Whether it says the same as another, but for when and how often.
+    pub(super) fn repeats(&self, other: &Self) -> bool {
+        (self.index, other.index) == (0, 0)
+            && (&self.actor, self.outcome, &self.touched, &self.attribution)
+                == (&other.actor, other.outcome, &other.touched, &other.attribution)
+    }
+
+    /// The records of a change: as many as it takes to name every object, or the last ones could be changed unseen.
+    pub(super) fn split(mut self) -> Vec<Self> {
+        if self.outcome != 0 || self.touched.len() <= OBJECTS_MAX {
+            return vec![self];
+        }
+        let (touched, versions) =
+            (std::mem::take(&mut self.touched), std::mem::take(&mut self.versions));
+        let mut versions = versions.chunks(OBJECTS_MAX);
+        let part = |some: &[ObjectId]| {
+            let versions = versions.next().unwrap_or_default().to_vec();
+            Self { touched: some.to_vec(), versions, ..self.clone() }
+        };
+        touched.chunks(OBJECTS_MAX).map(part).collect()
+    }
+
+    /// Without the objects past those that a record names: few for a call that changed nothing.
+    pub(super) fn cut(mut self) -> Self {
+        let is_refused = self.index != 0 && self.outcome != 0;
+        self.touched.truncate(if is_refused { REFUSED_OBJECTS_MAX } else { OBJECTS_MAX });
+        self.touched.shrink_to_fit();
+        self.versions.truncate(self.touched.len());
+        self.versions.shrink_to_fit();
+        self.removed.retain(|one| KINDS.contains(&one.kind));
+        self.removed.truncate(OBJECTS_MAX);
+        self
+    }
+
+    /// The record's bytes, behind one with this digest. Its number is the place where it stands.
+    pub(super) fn encode(&self, previous: &[u8; 32]) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(256 + self.touched.len() * ID_BYTES);
+        bytes.push(VERSION);
+        bytes.extend_from_slice(previous);
+        bytes.extend_from_slice(&self.at.nanos().to_le_bytes());
+        bytes.extend_from_slice(&self.actor.uid.to_le_bytes());
+        bytes.extend_from_slice(&self.actor.pid.to_le_bytes());
+        bytes.extend_from_slice(&self.actor.call.to_le_bytes());
+        bytes.extend_from_slice(&self.outcome.to_le_bytes());
+        bytes.extend_from_slice(&self.index.to_le_bytes());
+        bytes.push(u8::from(self.request.is_some()));
+        bytes.extend_from_slice(&self.request.unwrap_or_default());
+        put_count(&mut bytes, self.touched.len());
+        for object in &self.touched {
+            bytes.extend_from_slice(object.as_bytes());
+        }
+        bytes.push(u8::try_from(self.issued.len()).unwrap_or(u8::MAX));
+        for issued in &self.issued {
+            put_short(&mut bytes, &issued.encode());
+        }
+        bytes.push(u8::from(self.actor.client.is_some()));
+        if let Some(client) = &self.actor.client {
+            put_text(&mut bytes, client.name());
+            put_short(&mut bytes, client.serial());
+        }
+        bytes.extend_from_slice(&self.times.to_le_bytes());
+        let Attribution { identity, login, binding, detail, .. } = &self.attribution;
+        for text in [identity, login, binding, detail, &self.address()] {
+            put_text(&mut bytes, text);
+        }
+        put_text(&mut bytes, self.actor.note.as_str());
+        put_count(&mut bytes, self.removed.len());
+        for Removed { kind, id, name } in &self.removed {
+            bytes.extend((0..).zip(KINDS).find(|(_, known)| known == kind).map(|(place, _)| place));
+            bytes.extend_from_slice(id.as_bytes());
+            put_text(&mut bytes, name);
+        }
+        put_count(&mut bytes, self.versions.len());
+        bytes.extend(self.versions.iter().flat_map(|version| version.to_le_bytes()));
+        put_text(&mut bytes, self.actor.login_user.as_deref().unwrap_or_default());
+        bytes.extend_from_slice(&self.actor.node.map_or(NO_NODE, |node| *node.object().as_bytes()));
+        bytes
+    }
+
+    /// Of a caller on another machine; else empty.
+    pub fn address(&self) -> String {
+        self.actor.address.map_or_else(String::new, |one| one.to_string())
+    }
+
+    /// The digest that a record's bytes name for the one before; none in earlier versions.
+    pub(super) fn previous(bytes: &[u8]) -> Option<&[u8; 32]> {
+        bytes.split_first().filter(|(version, _)| **version >= WITH_PREVIOUS)?.1.first_chunk()
+    }
+
+    /// Reads a record; `None` for one of a newer version.
+    pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
+        let rest = &mut bytes;
+        let [version] = take(rest).filter(|[version]| (1..=VERSION).contains(version))?;
+        if version >= WITH_PREVIOUS {
+            take::<32>(rest)?;
+        }
+        let at = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
+        let mut record = Self { number, ..Self::new(at, Actor::NOBODY, None) };
+        record.actor.uid = u32::from_le_bytes(take(rest)?);
+        record.actor.pid = u32::from_le_bytes(take(rest)?);
+        record.actor.call = u16::from_le_bytes(take(rest)?);
+        record.outcome = u32::from_le_bytes(take(rest)?);
+        record.index = u64::from_le_bytes(take(rest)?);
+        let has_request = take_flag(rest)?;
+        record.request = Some(take(rest)?).filter(|_| has_request);
+        record.touched = (0..take_count(rest)?).map(|_| take_id(rest)).collect::<Option<_>>()?;
+        if version >= WITH_ISSUED {
+            let [count] = take(rest)?;
+            let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
+            record.issued = issued.collect::<Option<_>>()?;
+        }
+        if version == WITH_CLIENT || version >= WITH_TIMES && take_flag(rest)? {
+            record.actor.client = Some(Arc::new(Holder::new(take_text(rest)?, take_short(rest)?)));
+        }
+        if version >= WITH_TIMES {
+            record.times = u32::from_le_bytes(take(rest)?);
+        }
+        if version >= WITH_ATTRIBUTION {
+            let Attribution { identity, login, binding, detail, .. } = &mut record.attribution;
+            for text in [identity, login, binding, detail] {
+                take_text(rest)?.clone_into(text);
+            }
+        }
+        if version >= WITH_PREVIOUS {
+            record.actor.address = take_text(rest)?.parse().ok();
+            record.actor.note = Note::new(take_text(rest)?);
+            record.removed =
+                (0..take_count(rest)?).map(|_| take_removed(rest)).collect::<Option<_>>()?;
+        }
+        if version >= VERSION {
+            let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
+            record.versions = versions.collect::<Option<_>>()?;
+            record.actor.login_user =
+                Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
+        }
+        let node = if version >= WITH_NODE { take(rest)? } else { NO_NODE };
+        if node != NO_NODE {
+            record.actor.node = Some(NodeId::parse(std::str::from_utf8(&node).ok()?).ok()?);
+        }
+        rest.is_empty().then_some(record)
+    }
+}
+
+fn put_count(bytes: &mut Vec<u8>, count: usize) {
+    bytes.extend_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_le_bytes());
+}
+
+fn put_short(bytes: &mut Vec<u8>, part: &[u8]) {
+    bytes.push(u8::try_from(part.len()).unwrap_or(u8::MAX));
+    bytes.extend_from_slice(part);
+}
+
+fn put_text(bytes: &mut Vec<u8>, text: &str) {
+    let length = text.floor_char_boundary(u16::MAX.into());
+    put_count(bytes, length);
+    bytes.extend_from_slice(&text.as_bytes()[..length]);
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+fn take_flag(bytes: &mut &[u8]) -> Option<bool> {
+    take(bytes).filter(|[flag]| *flag <= 1).map(|[flag]| flag == 1)
+}
+
+fn take_count(bytes: &mut &[u8]) -> Option<usize> {
+    Some(u16::from_le_bytes(take(bytes)?).into())
+}
+
+fn take_short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let [length] = take(bytes)?;
+    bytes.split_off(..usize::from(length))
+}
+
+fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let length = take_count(bytes)?;
+    std::str::from_utf8(bytes.split_off(..length)?).ok()
+}
+
+fn take_id(bytes: &mut &[u8]) -> Option<ObjectId> {
+    ObjectId::parse(std::str::from_utf8(bytes.split_off(..ID_BYTES)?).ok()?).ok()
+}
+
+fn take_removed(bytes: &mut &[u8]) -> Option<Removed> {
+    let [place] = take(bytes)?;
+    let kind = *KINDS.get(usize::from(place))?;
+    Some(Removed { kind, id: take_id(bytes)?, name: take_text(bytes)?.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_pki::issued::{CHAIN_START, Facts};
+    use coffer_testkit::{assert_golden, golden};
+
+    use super::*;
+
+    #[test]
+    fn a_record_of_any_version_reads_as_it_was_written_and_no_other_way() {
+        let node = Some(NodeId::from_entropy([3; 17]));
+        let actor = Actor { uid: 1000, pid: 77, call: 20, node, ..Actor::NOBODY };
+        let record = Record {
+            number: 7,
+            touched: vec![ObjectId::from_entropy([1; 17]), ObjectId::from_entropy([2; 17])],
+            outcome: 6,
+            request: Some([8; 16]),
+            index: 42,
+            ..Record::new(Timestamp::from_nanos(9), actor.clone(), None)
+        };
+        let certificate = |n| Issued::after(n, CHAIN_START, 9, Facts::of("no certificate"));
+        let issued = vec![Arc::new(certificate(0)), Arc::new(certificate(1))];
+        let with_issued = Record { issued, ..record.clone() };
+        let client =
+            Actor { client: Some(Arc::new(Holder::new("laptop", &[0x4a, 0x3f]))), ..actor };
+        let with_client = Record { actor: client.clone(), ..record.clone() };
+        let [identity, login, binding, detail] =
+            ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
+        let attribution = Attribution { identity, login, binding, detail, note: Note::NONE };
+        let newest = Record {
+            actor: Actor {
+                address: "2001:db8::1".parse().ok(),
+                note: Note::new("sub=x"),
+                ..client.clone()
+            },
+            attribution: attribution.clone(),
+            removed: KINDS
+                .map(|kind| Removed { kind, id: ObjectId::LEAST, name: "db".into() })
+                .into(),
+            ..with_issued.clone()
+        };
+        let by_sudo = Actor { login_user: Some("lea".into()), ..newest.actor.clone() };
+        let with_versions = Record { actor: by_sudo, versions: vec![3, 1], ..newest.clone() };
+        assert_golden("audit-record-8", &with_versions.encode(&[5; 32]));
+        assert_eq!(Record::previous(&golden("audit-record-7")), Some(&[5; 32]));
+        for (name, record) in [
+            ("audit-record-8", with_versions),
+            ("audit-record-7", newest),
+            ("audit-record-6", Record { attribution, ..record.clone() }),
+            ("audit-record-5", Record { times: 9, ..record.clone() }),
+            ("audit-record-5-client", Record { times: 9, ..with_client.clone() }),
+            ("audit-record-4-issued", Record { actor: client, ..with_issued.clone() }),
+            ("audit-record-4", with_client),
+            ("audit-record-3", with_issued),
+            ("audit-record-2", record),
+        ] {
+            let bytes = golden(name);
+            assert_eq!(Record::decode(7, &bytes), Some(record), "{name}");
+            for cut in 0..bytes.len() {
+                assert_eq!(Record::decode(7, &bytes[..cut]), None, "{name}, cut at {cut}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_record_without_a_node_still_reads() {
+        let record = Record::decode(7, &golden("audit-record")).unwrap();
+        assert_eq!((record.actor.uid, record.actor.node, record.index), (1000, None, 42));
+    }
+}

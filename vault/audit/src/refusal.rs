@@ -1,0 +1,64 @@
+//! gRPC's code for each refusal, as callers are told it and the audit keeps it.
+
+use coffer_core::access::RefusalKind;
+use coffer_core::command::Refusal;
+use coffer_core::root::RootRefusal;
+use tonic::Code;
+
+/// The code.
+pub fn code_of(refusal: &Refusal) -> Code {
+    match refusal {
+        Refusal::ClusterExists
+        | Refusal::NoPreviousSpec { .. }
+        | Refusal::LastManager
+        | Refusal::QuorumLoss
+        | Refusal::DemotionUnderWay { .. }
+        | Refusal::NodeIsManager { .. }
+        | Refusal::NodeIsNotDown { .. }
+        | Refusal::NodeIsEngine { .. }
+        | Refusal::RoleChanged { .. }
+        | Refusal::KeyEnded { .. }
+        | Refusal::TokenWorthless { .. }
+        | Refusal::NoCluster
+        | Refusal::NoPrevious { .. }
+        | Refusal::VersionNeeded { .. }
+        | Refusal::VersionHeld { .. }
+        | Refusal::LabelsTooMany { .. }
+        | Refusal::Root(
+            RootRefusal::Running
+            | RootRefusal::Exhausted
+            | RootRefusal::Nothing
+            | RootRefusal::OutOfStep
+            | RootRefusal::TooLate
+            | RootRefusal::TakenBack
+            | RootRefusal::Compromised
+            | RootRefusal::NoKey,
+        ) => Code::FailedPrecondition,
+        Refusal::NameTaken { .. } => Code::AlreadyExists,
+        Refusal::NotFound { .. } | Refusal::NoVersion { .. } => Code::NotFound,
+        // Swarm's code for a stale index is "unknown".
+        Refusal::OutOfSequence => Code::Unknown,
+        Refusal::NoRename { .. } => Code::Unimplemented,
+        Refusal::OldKey
+        | Refusal::NumberTaken
+        | Refusal::TokenChanges
+        | Refusal::Root(RootRefusal::Signer) => Code::Unavailable,
+        Refusal::NodesTooMany { .. } | Refusal::TokensTooMany { .. } => Code::ResourceExhausted,
+        Refusal::RootOnly { .. } => Code::PermissionDenied,
+        Refusal::Access(refusal) => match refusal.kind {
+            RefusalKind::Unauthenticated => Code::Unauthenticated,
+            RefusalKind::Denied => Code::PermissionDenied,
+            RefusalKind::NotFound => Code::NotFound,
+            RefusalKind::Invalid => Code::InvalidArgument,
+            RefusalKind::Full => Code::ResourceExhausted,
+        },
+        Refusal::Ambiguous { .. }
+        | Refusal::NodesAlike { .. }
+        | Refusal::NoLabel { .. }
+        | Refusal::KeyTaken
+        | Refusal::InUse { .. }
+        | Refusal::NamedTwice { .. }
+        | Refusal::GrantedConfigsMissing { .. }
+        | Refusal::GrantedSecretsMissing { .. } => Code::InvalidArgument,
+    }
+}

@@ -1,0 +1,106 @@
+//! Reading the records of opens by pages. It needs nothing but the files: a page reads one of them.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+
+use super::Opened;
+use super::files::{FILES_KEPT, path, read};
+use crate::filter::{Matcher, Term};
+use crate::{Filter, OPEN_CALL, Page, Span};
+
+/// Bytes at either end of a file that hold a whole line, and what an outage may have left beside it.
+const END_BYTES: u64 = 8 << 10;
+
+/// A file that holds records.
+struct Part {
+    file: File,
+    bytes: u64,
+    first: Opened,
+    last: Opened,
+}
+
+impl Part {
+    fn open(path: &Path) -> Option<Self> {
+        let file = File::open(path).ok()?;
+        let bytes = file.metadata().ok()?.len();
+        let record = |line: &str| Some(read(line.as_bytes())?.0);
+        let first = text(&file, 0, bytes.min(END_BYTES)).ok()?.lines().find_map(record)?;
+        let end = text(&file, bytes.saturating_sub(END_BYTES), bytes).ok()?;
+        Some(Self { last: end.lines().rev().find_map(record)?, file, bytes, first })
+    }
+}
+
+fn text(file: &File, start: u64, end: u64) -> io::Result<String> {
+    let mut bytes = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, start)?;
+    Ok(String::from_utf8(bytes)
+        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+}
+
+/// The next records that match.
+pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Opened>> {
+    // The newest first: a file that is renamed meanwhile is seen twice, and none is missed.
+    let parts: Vec<Part> =
+        (0..FILES_KEPT).filter_map(|age| Part::open(&path(directory, age))).collect();
+    let oldest = parts
+        .last()
+        .map_or((1, Timestamp::from_nanos(0)), |part| (part.first.number, part.first.at));
+    let mut page = Page::begin(span, oldest, parts.first().map_or(0, |part| part.last.number));
+    let part = if span.is_backwards {
+        parts.iter().find(|part| part.first.number <= page.next)
+    } else {
+        parts.iter().rfind(|part| part.last.number >= page.next)
+    };
+    let Some(part) = part.filter(|_| !page.is_at_end()) else { return Ok(page) };
+    // A follower needs the last lines alone.
+    let wanted = (part.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
+    let start = if span.is_backwards { 0 } else { part.bytes.saturating_sub(wanted) };
+    let (text, matcher, from) =
+        (text(&part.file, start, part.bytes)?, Matcher::of(filter), page.next);
+    let is_due = |number| if span.is_backwards { number <= from } else { number >= from };
+    // Parsing takes far longer than these looks.
+    let may_match = |line: &&str| {
+        let at = field(line, "\"At\":").map(Timestamp::from_nanos);
+        field(line, "\"Number\":").is_some_and(is_due)
+            && at.is_some_and(|at| matcher.overlaps(at, at))
+            && (filter.objects.is_empty()
+                || filter.objects.iter().any(|id| line.contains(id.as_str())))
+    };
+    let mut lines: Vec<&str> = text.lines().collect();
+    if span.is_backwards {
+        lines.reverse();
+    }
+    let records =
+        lines.into_iter().filter(may_match).filter_map(|line| Some(read(line.as_bytes())?.0));
+    page.records = records
+        .filter(|record| matcher.matches(record.at, terms(record)))
+        .take(span.limit)
+        .collect();
+    let end = if span.is_backwards { &part.first } else { &part.last };
+    let reached =
+        page.records.last().filter(|_| page.records.len() == span.limit).unwrap_or(end).number;
+    page.pass(span, reached);
+    Ok(page)
+}
+
+/// The number behind a name. Within a text the name's quotes would be escaped.
+fn field(line: &str, name: &str) -> Option<u64> {
+    line.split_once(name)?.1.split([',', '}']).next()?.parse().ok()
+}
+
+fn terms(record: &Opened) -> impl Iterator<Item = Term<'_>> + Clone {
+    let what = &record.what;
+    let all = [
+        Some(Term::Call(OPEN_CALL)),
+        Some(Term::Who(what.task.as_str())),
+        what.service.as_ref().map(|service| Term::Who(service.as_str())),
+        ObjectId::parse(&what.object).ok().map(Term::Object),
+        what.is_refused.then_some(Term::Refused),
+    ];
+    all.into_iter().flatten()
+}

@@ -1,0 +1,153 @@
+//! Records from the hook to the files and back.
+
+use super::*;
+use crate::Filter;
+use crate::tests::all_pages;
+
+fn what(pid: u32, program: &str) -> What {
+    What {
+        task: TaskId::from_entropy([1; 17]),
+        service: Some(ServiceId::from_entropy([2; 17])),
+        object: "an-object".to_owned(),
+        version: 3,
+        pid,
+        uid: 1000,
+        program: program.to_owned(),
+        is_refused: false,
+        reader: String::new(),
+        gap: String::new(),
+    }
+}
+
+fn record(pid: u32) -> (Timestamp, What, u64) {
+    (Timestamp::from_nanos(5), what(pid, "/bin/\"x\"\n"), 7)
+}
+
+fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<Opened> {
+    all_pages(is_backwards, |span| page(directory, filter, span).unwrap())
+}
+
+#[test]
+fn pages_find_opens_in_all_files_either_way() {
+    let (folder, object) = (coffer_testkit::folder(), ObjectId::from_entropy([9; 17]));
+    let mut written = Vec::new();
+    for age in [2, 1, 0] {
+        let mut files = Files::open(folder.path()).unwrap();
+        let wanted = |pid| What { object: object.to_string(), ..what(pid, "/bin/cat") };
+        let opens = (0..60)
+            .map(|pid| if pid % 3 == 0 { (record(pid).0, wanted(pid), 1) } else { record(pid) });
+        written.extend(files.write(opens).into_iter().filter(|one| one.what.pid % 3 == 0));
+        let older = [(1, 2), (0, 1)].into_iter().filter(|_| age > 0);
+        older.for_each(|(from, to)| {
+            drop(std::fs::rename(files::path(folder.path(), from), files::path(folder.path(), to)));
+        });
+    }
+    let filter = Filter { objects: vec![object], ..Filter::default() };
+    assert_eq!((paged(folder.path(), &filter, false), written.len()), (written.clone(), 60));
+    written.reverse();
+    assert_eq!(paged(folder.path(), &filter, true), written);
+    let of_nobody = Filter { who: vec!["nobody".into()], ..filter };
+    assert_eq!(paged(folder.path(), &of_nobody, false), []);
+}
+
+#[test]
+fn records_come_back_in_order_and_count_on() {
+    let folder = coffer_testkit::folder();
+    let mut written = Vec::new();
+    for round in 0..3 {
+        let mut files = Files::open(folder.path()).unwrap();
+        assert_eq!(paged(folder.path(), &Filter::default(), false), written, "{round}");
+        written.extend(files.write([record(1), record(round + 2)].into_iter()));
+    }
+    assert_eq!(written.iter().map(|one| one.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(verify(folder.path(), &|| true), Ok((1, 6)));
+    assert!(verify(folder.path(), &|| false).is_err(), "nobody waits");
+}
+
+// Case 56.
+#[test]
+fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
+    let folder = coffer_testkit::folder();
+    let path = folder.path().join("opens.jsonl");
+    let mut files = Files::open(folder.path()).unwrap();
+    files.write((1..5).map(record));
+    drop(files);
+    let whole = std::fs::read_to_string(&path).unwrap();
+    let lines: Vec<&str> = whole.lines().collect();
+    for (changed, is_whole) in [
+        (whole.replacen("\"PID\":2", "\"PID\":9", 1), false),
+        ([lines[0], lines[2], lines[3]].join("\n"), false),
+        ([lines[1], lines[0], lines[2], lines[3]].join("\n"), false),
+        (whole.trim_end_matches(['"', '}', '\n']).to_owned(), true),
+    ] {
+        std::fs::write(&path, &changed).unwrap();
+        assert_eq!(verify(folder.path(), &|| true).is_ok(), is_whole, "{changed}");
+    }
+    // Behind a line that an outage cut it goes on.
+    let mut files = Files::open(folder.path()).unwrap();
+    assert_eq!(files.write([record(9)].into_iter())[0].number, 4);
+    assert_eq!(verify(folder.path(), &|| true), Ok((1, 4)));
+}
+
+// Case 55.
+#[test]
+fn whoever_opens_from_very_many_processes_fills_no_memory_and_none_is_missing() {
+    let mut waiting = Waiting::default();
+    for pid in 1..=40_000 {
+        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+    }
+    for number in 0..20_000 {
+        waiting.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
+    }
+    for uid in 0..20_000 {
+        waiting.count(Timestamp::default(), What { uid, ..what(1_000_000, "/bin/cat") }, 1);
+    }
+    assert!(waiting.counted.len() <= 2 * TASK_LINES + 2, "{}", waiting.counted.len());
+    let other = What { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
+    waiting.count(Timestamp::default(), other.clone(), 1);
+    assert!(waiting.counted.contains_key(&other), "another task's is as it was");
+    assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
+}
+
+// Case 55.
+#[test]
+fn a_task_that_opens_for_hours_pushes_no_records_of_others_out() {
+    let (mut waiting, mut lines, mut times, mut told_at) = (Waiting::default(), 0, 0, 0);
+    for secs in 0..10_000_u64 {
+        let at = Timestamp::from_nanos(secs * 1_000_000_000);
+        // Each of its tasks ends soon, and the next one is another.
+        let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
+        for pid in 1..=70 {
+            waiting.count(at, What { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
+        }
+        waiting.is_ending = secs == 9_999;
+        let taken = waiting.take(secs);
+        told_at = if taken.is_empty() { told_at } else { secs };
+        assert!(secs < told_at + 20, "nothing waits for long");
+        lines += taken.len();
+        times += taken.iter().map(|(_, (_, times))| times).sum::<u64>();
+    }
+    assert!(lines < 2_010, "{lines}");
+    assert_eq!(times, 700_000, "none is missing");
+}
+
+#[test]
+fn a_flood_of_opens_does_not_delay_the_first_open_of_another_secret() {
+    let mut waiting = Waiting::default();
+    for pid in 1..2_000 {
+        waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
+        waiting.take(0);
+    }
+    let prize = What { object: "prize".to_owned(), ..what(1, "/bin/cat") };
+    waiting.count(Timestamp::default(), prize.clone(), 1);
+    assert_eq!(waiting.take(0), [(prize, (Timestamp::default(), 1))]);
+}
+
+// Case 55.
+#[test]
+fn a_programs_path_is_short_in_its_line() {
+    let long = "/\u{1}\u{1f600}".repeat(1_000);
+    let short = shortened(&long);
+    assert!(short.starts_with("/?\u{1f600}/?") && short.len() <= PROGRAM_BYTES_MAX, "{short}");
+    assert_eq!(shortened("/usr/bin/psql"), "/usr/bin/psql");
+}

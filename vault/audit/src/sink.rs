@@ -1,0 +1,280 @@
+//! Copies of the records, as lines of JSON: in a file, or in the journal. A sink is a reader with a cursor, on a thread of its
+//! own, so it never takes part in a call. If it is slow or gone it catches up later, and says what was dropped meanwhile.
+//! After a crash it may repeat records.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
+use coffer_os::clock;
+use coffer_storage::folder::{self, Folder};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::waiting::Waiting;
+use super::{Called, Chain, Filter, Record, Span};
+
+/// Between two looks for new records.
+const PAUSE: Duration = Duration::from_millis(250);
+/// A write that takes longer is warned of.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Records that a sink missed are warned of so long.
+const MISSED_WARNS: Duration = Duration::from_secs(DAY_SECS);
+/// Records of one write.
+const RECORDS_MAX: usize = 1_000;
+const NAMES: [&str; 2] = ["file", "journal"];
+
+/// Where copies go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sink {
+    /// Opened for each write, so that it can be rotated.
+    File(PathBuf),
+    /// The socket of systemd's journal.
+    Journal(PathBuf),
+}
+
+impl Sink {
+    fn name(&self) -> &'static str {
+        NAMES[usize::from(matches!(self, Self::Journal(_)))]
+    }
+
+    fn write(&self, lines: &[Value]) -> io::Result<()> {
+        match self {
+            Self::File(path) => {
+                let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+                let mut file = File::options()
+                    .create(true)
+                    .append(true)
+                    .mode(0o600)
+                    .custom_flags(flags)
+                    .open(path)?;
+                let (before, text) =
+                    (file.metadata()?, lines.iter().map(|line| format!("{line}\n")));
+                let written = file.write_all(text.collect::<Vec<_>>().concat().as_bytes());
+                if !before.is_file() {
+                    return written;
+                }
+                // Half a line would spoil the next one.
+                written.inspect_err(|_| drop(file.set_len(before.len())))?;
+                file.sync_data()
+            }
+            Self::Journal(path) => {
+                let socket = UnixDatagram::unbound()?;
+                lines.iter().try_for_each(|line| {
+                    let entry =
+                        format!("SYSLOG_IDENTIFIER=coffer-audit\nPRIORITY=6\nMESSAGE={line}\n");
+                    socket.send_to(entry.as_bytes(), path).map(drop)
+                })
+            }
+        }
+    }
+}
+
+impl fmt::Display for Sink {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::File(path) | Self::Journal(path)) = self;
+        write!(out, "{} {}", self.name(), path.display())
+    }
+}
+
+/// The sinks that run. Their threads end with this.
+pub(super) struct Sinks {
+    pub all: Vec<Arc<Progress>>,
+    _source: Arc<Source>,
+}
+
+/// How far one sink has come.
+pub(super) struct Progress {
+    sink: Sink,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The last record of each log that it took; none before its first write.
+    cursor: Option<[u64; 3]>,
+    checkpoint: Option<String>,
+    writes_since: Option<Instant>,
+    error: Option<String>,
+    missed: u64,
+    missed_at: Option<Instant>,
+}
+
+/// What a sink's thread has of the audit. It does not keep the writer from ending.
+pub(super) struct Source {
+    pub chains: [Arc<Chain>; 3],
+    pub waiting: Arc<Waiting>,
+    pub folder: Arc<dyn Folder>,
+}
+
+impl Source {
+    fn notice(&self, text: String) {
+        // An audit that has ended takes none.
+        self.waiting.push([Called { record: Record::notice(clock::now(), text), key: None }]).ok();
+    }
+}
+
+/// What one write takes.
+#[derive(Default)]
+struct Batch {
+    lines: Vec<Value>,
+    cursor: [u64; 3],
+    /// How many records are missing before these, and the words for it.
+    gaps: Vec<(u64, String)>,
+}
+
+/// Starts a thread for each sink. That one comes, goes or moves is a record.
+pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> io::Result<Sinks> {
+    let source = Arc::new(source);
+    let mut started = Vec::new();
+    for name in NAMES {
+        let sink = sinks.iter().find(|sink| sink.name() == name);
+        let (file, now) = (cursor_file(name), sink.map(ToString::to_string));
+        let stored = source.folder.read(&file).ok();
+        let stored: Value =
+            stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let (before, mut cursor) =
+            (stored["Sink"].as_str(), serde_json::from_value(stored["Cursor"].clone()).ok());
+        if before != now.as_deref() {
+            let [before, now] = [before, now.as_deref()].map(|sink| sink.unwrap_or("none"));
+            notice(format!("sink changed from {before} to {now}"));
+            cursor = None;
+            sink.map_or_else(
+                || source.folder.remove(&file),
+                |sink| store(source.folder.as_ref(), sink, None),
+            )?;
+        }
+        let Some(sink) = sink else { continue };
+        let state = Mutex::new(State { cursor, ..State::default() });
+        let progress = Arc::new(Progress { sink: sink.clone(), state });
+        let (own, audit) = (Arc::clone(&progress), Arc::downgrade(&source));
+        // Nobody joins it: it may hang in a write for ever.
+        std::thread::Builder::new().name("audit-sink".into()).spawn(move || own.run(&audit))?;
+        started.push(progress);
+    }
+    Ok(Sinks { all: started, _source: source })
+}
+
+fn cursor_file(name: &str) -> String {
+    format!("{name}.cursor")
+}
+
+fn store(folder: &dyn Folder, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
+    let text = json!({ "Sink": sink.to_string(), "Cursor": cursor }).to_string();
+    folder::replace(folder, &cursor_file(sink.name()), text.as_bytes())
+}
+
+impl Progress {
+    pub(super) fn tell(&self, checkpoint: &str) {
+        self.state.lock().checkpoint = Some(checkpoint.to_owned());
+    }
+
+    pub(super) fn facts(&self, chains: &[Arc<Chain>; 3]) -> SinkFacts {
+        let state = self.state.lock();
+        let taken = chains.iter().zip(state.cursor.unwrap_or_default());
+        let behind = taken.map(|(chain, taken)| chain.last().saturating_sub(taken)).sum();
+        let hangs = state.writes_since.filter(|since| since.elapsed() > PATIENCE);
+        let missed = state.missed_at.filter(|at| at.elapsed() < MISSED_WARNS);
+        let trouble = (state.error.clone())
+            .or_else(|| hangs.map(|_| "a write does not return".to_owned()))
+            .or_else(|| missed.map(|_| format!("it missed {} records", state.missed)));
+        SinkFacts { name: self.sink.name(), behind, missed: state.missed, trouble }
+    }
+
+    /// Holds the audit only while it reads, never while it writes.
+    fn run(&self, audit: &Weak<Source>) {
+        while audit.strong_count() > 0 {
+            let copied = self.copy(audit);
+            let mut state = self.state.lock();
+            (state.error, state.writes_since) =
+                (copied.as_ref().err().map(ToString::to_string), None);
+            drop(state);
+            if !copied.unwrap_or(false) {
+                std::thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Whether there was anything.
+    fn copy(&self, audit: &Weak<Source>) -> io::Result<bool> {
+        let state = self.state.lock();
+        let (before, checkpoint) = (state.cursor, state.checkpoint.clone());
+        drop(state);
+        let Some(batch) = audit.upgrade().map(|shared| read(&shared.chains, before)) else {
+            return Ok(false);
+        };
+        let Batch { mut lines, cursor, gaps } = batch?;
+        lines.extend(checkpoint.iter().map(|line| json!({ "Checkpoint": line })));
+        if lines.is_empty() && before == Some(cursor) {
+            return Ok(false);
+        }
+        self.state.lock().writes_since = Some(Instant::now());
+        self.sink.write(&lines)?;
+        let mut state = self.state.lock();
+        state.cursor = Some(cursor);
+        state.checkpoint.take_if(|told| Some(&*told) == checkpoint.as_ref());
+        for (count, _) in &gaps {
+            (state.missed, state.missed_at) = (state.missed + count, Some(Instant::now()));
+        }
+        drop(state);
+        let Some(shared) = audit.upgrade() else { return Ok(false) };
+        for (_, text) in gaps {
+            shared.notice(format!("sink {} missed {text}", self.sink));
+        }
+        store(shared.folder.as_ref(), &self.sink, Some(cursor)).map(|()| true)
+    }
+}
+
+/// A new sink begins with the oldest record that there is, and has missed none.
+fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch> {
+    let mut batch = Batch { cursor: before.unwrap_or_default(), ..Batch::default() };
+    for (log, taken) in Log::ALL.into_iter().zip(&mut batch.cursor) {
+        let span = Span { from: *taken + 1, is_backwards: false, limit: RECORDS_MAX };
+        let page = log.of(chains).page(&Filter::default(), span)?;
+        if before.is_some() && span.from < page.first {
+            let text = format!("records {} to {} of {}", span.from, page.first - 1, log.name());
+            batch.lines.push(json!({ "Missed": text }));
+            batch.gaps.push((page.first - span.from, text));
+        }
+        batch.lines.extend(page.records.iter().map(|record| line(log, record)));
+        *taken = page.next - 1;
+    }
+    Ok(batch)
+}
+
+/// With the fields of `coffer audit --format json` that need no look at the state.
+fn line(log: Log, record: &Record) -> Value {
+    let (actor, by) = (&record.actor, &record.attribution);
+    let called = |number: u32| (!record.has_no_caller()).then_some(number);
+    let outcome = match Code::from_i32(record.outcome.cast_signed()) {
+        Code::Ok => "OK".to_owned(),
+        code => format!("{code:?}"),
+    };
+    json!({
+        "Log": log.name(),
+        "Number": record.number,
+        "Time": record.at.to_string(),
+        "UID": called(actor.uid),
+        "PID": called(actor.pid),
+        "Call": record.call(),
+        "Outcome": outcome,
+        "Objects": record.touched.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "Index": record.index,
+        "Node": actor.node.map_or_else(String::new, |node| node.to_string()),
+        "Client": actor.client.as_deref().map_or("", |client| client.name()),
+        "Times": record.times,
+        "Identity": by.identity,
+        "Login": by.login,
+        "Binding": by.binding,
+        "Detail": by.detail,
+        "Address": record.address(),
+        "Note": actor.note.as_str(),
+    })
+}

@@ -1,0 +1,359 @@
+//! The audit over a real folder: what comes back, what is dropped, and what breaks the chain.
+
+mod sinks;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use coffer_core::access::Call;
+use coffer_core::attribution::Attribution;
+use coffer_core::command::Actor;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::RealFolder;
+use coffer_testkit::TestFolder;
+
+use super::*;
+
+fn open(folder: &TestFolder) -> Audit {
+    open_at(folder.path(), Settings::default()).unwrap()
+}
+
+fn key() -> LogKey {
+    let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
+    LogKey { context: b"audit".to_vec(), disk_key }
+}
+
+fn open_at(path: &Path, settings: Settings) -> Result<Audit, LogError> {
+    let folder = Arc::new(RealFolder::open(path).unwrap());
+    Audit::open(folder.into(), &key(), settings, |fault| panic!("{fault}"))
+}
+
+fn record(call: Call, index: u64) -> Record {
+    let actor = Actor { pid: 1, call: call.number(), ..Actor::NOBODY };
+    Record { index, ..Record::new(clock::now(), actor, None) }
+}
+
+fn change(index: u64) -> Record {
+    record(Call::SecretsCreate, index)
+}
+
+fn listing() -> Called {
+    Called { record: record(Call::SecretsList, 0), key: None }
+}
+
+/// Some 25 kB each.
+fn large(call: Call, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
+    indexes
+        .map(|index| Record { touched: vec![ObjectId::LEAST; 1_000], ..record(call, index) })
+        .collect()
+}
+
+/// Reads to the end, by small pages.
+pub(crate) fn all_pages<T>(is_backwards: bool, read: impl Fn(Span) -> Page<T>) -> Vec<T> {
+    let (mut all, mut from) = (Vec::new(), if is_backwards { u64::MAX } else { 0 });
+    loop {
+        let mut page = read(Span { from, is_backwards, limit: 7 });
+        all.append(&mut page.records);
+        if page.is_at_end() {
+            return all;
+        }
+        from = page.next;
+    }
+}
+
+fn found(audit: &Audit, log: Log, filter: &Filter, is_backwards: bool) -> Vec<Record> {
+    audit.flush().unwrap();
+    all_pages(is_backwards, |span| audit.chain(log).unwrap().page(filter, span).unwrap())
+}
+
+fn held(audit: &Audit, log: Log) -> Vec<Record> {
+    found(audit, log, &Filter::default(), false)
+}
+
+/// Log by log.
+fn all(audit: &Audit) -> Vec<Record> {
+    Log::ALL.into_iter().flat_map(|log| held(audit, log)).collect()
+}
+
+#[test]
+fn an_entry_that_is_applied_again_is_recorded_once() {
+    let folder = coffer_testkit::folder();
+    let entry =
+        |index| record(if index % 2 == 0 { Call::SecretsRead } else { Call::SecretsCreate }, index);
+    for last in [2, 3, 4] {
+        open(&folder).written((1..=last).map(entry).collect());
+    }
+    let told: Vec<_> =
+        all(&open(&folder)).iter().map(|one| (one.log(), one.number, one.index)).collect();
+    assert_eq!(
+        told,
+        [(Log::Changes, 1, 1), (Log::Changes, 2, 3), (Log::Reads, 1, 2), (Log::Reads, 2, 4)]
+    );
+}
+
+// Case 55.
+#[test]
+fn a_refused_change_names_few_objects_and_is_none() {
+    let folder = coffer_testkit::folder();
+    let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 1_001]);
+    for (index, outcome) in [(1, 0), (2, 9)] {
+        audit.written(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
+    }
+    let told: Vec<_> = all(&audit).iter().map(|one| (one.log(), one.touched.len())).collect();
+    assert_eq!(told, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
+}
+
+// Case 55.
+#[test]
+fn refused_changes_of_one_caller_are_counted_together_and_each_once() {
+    let folder = coffer_testkit::folder();
+    let member = |index| {
+        let actor = Actor { uid: 1000, caller: Some(Caller::Operator), ..change(index).actor };
+        Record { actor, outcome: if index <= 900 { 6 } else { 0 }, ..change(index) }
+    };
+    let audit = open(&folder);
+    audit.written((1..=1_000).map(member).collect());
+    let before = all(&audit);
+    assert!(before.len() < 150, "{} records", before.len());
+    assert_eq!(held(&audit, Log::Changes).len(), 100, "what changed something stands alone");
+    assert_eq!(before.iter().map(|one| one.times).sum::<u32>(), 1_000);
+    drop(audit);
+    let audit = open(&folder);
+    audit.written((1..=1_000).map(member).collect());
+    assert_eq!(all(&audit), before, "applied again after a crash");
+}
+
+#[test]
+fn refused_changes_are_counted_by_identity_whatever_the_session() {
+    let refused = |index: u64| {
+        let mut record = Record { outcome: 6, ..change(index) };
+        record.actor.key =
+            Some(coffer_pki::public::KeyDigest::from_bytes([index.to_le_bytes()[0]; 32]));
+        "eve".clone_into(&mut record.attribution.identity);
+        record
+    };
+    let folder = coffer_testkit::folder();
+    let audit = open(&folder);
+    audit.written((1..=1_000).map(refused).collect());
+    assert!(all(&audit).len() < 150);
+}
+
+#[test]
+fn equal_calls_are_one_record_with_a_number_even_of_root() {
+    let folder = coffer_testkit::folder();
+    let audit = open(&folder);
+    let refused = || Called { record: Record { outcome: 5, ..listing().record }, key: None };
+    audit.0.as_ref().unwrap().push((0..1_000).flat_map(|_| [listing(), refused()]));
+    let told: Vec<_> = all(&audit).iter().map(|one| (one.outcome, one.times)).collect();
+    assert_eq!(told, [(0, 1_000), (5, 1_000)]);
+}
+
+#[test]
+fn pages_find_exactly_what_matches_either_way_and_after_a_start() {
+    let (folder, now) = (coffer_testkit::folder(), clock::now());
+    let object = |number: u64| ObjectId::parse(&format!("{number:025}")).unwrap();
+    let numbered = |index: u64| {
+        let attribution =
+            Attribution { identity: format!("user-{}", index % 7), ..Attribution::default() };
+        Record {
+            at: now.plus(index),
+            touched: vec![object(index % 999)],
+            attribution,
+            ..change(index)
+        }
+    };
+    let mut audit = open(&folder);
+    audit.written((1..=3_000).map(numbered).collect());
+    let of_object = Filter { objects: vec![object(5)], ..Filter::default() };
+    for _ in 0..2 {
+        for (filter, expected) in [
+            (of_object.clone(), vec![5, 1_004, 2_003]),
+            (
+                Filter { who: vec!["user-5".into(), "user-1".into()], ..of_object.clone() },
+                vec![5, 2_003],
+            ),
+            (Filter { calls: vec![Call::SecretsRemove.number()], ..of_object.clone() }, vec![]),
+            (
+                Filter { since: now.plus(250), until: Some(now.plus(270)), ..Filter::default() },
+                (250..=270).collect(),
+            ),
+        ] {
+            let numbers = |is_backwards| {
+                found(&audit, Log::Changes, &filter, is_backwards).into_iter().map(|one| one.number)
+            };
+            assert_eq!(numbers(false).collect::<Vec<_>>(), expected, "{filter:?}");
+            assert_eq!(numbers(true).rev().collect::<Vec<_>>(), expected, "{filter:?}");
+        }
+        drop(audit);
+        audit = open(&folder);
+    }
+}
+
+#[test]
+fn a_question_reads_only_the_runs_that_may_match() {
+    let folder = coffer_testkit::folder();
+    let audit = open(&folder);
+    audit.written(
+        (1..=20_000)
+            .map(change)
+            .chain([Record { touched: vec![ObjectId::LEAST], ..change(20_001) }])
+            .collect(),
+    );
+    audit.flush().unwrap();
+    let filter = Filter { objects: vec![ObjectId::LEAST], ..Filter::default() };
+    // One page reads fewer records than stand before this one.
+    let page = audit
+        .chain(Log::Changes)
+        .unwrap()
+        .page(&filter, Span { from: 0, is_backwards: false, limit: 9 });
+    assert_eq!(page.unwrap().records.len(), 1);
+}
+
+// Case 55.
+#[test]
+fn a_flood_of_reads_pushes_out_no_change_and_what_it_does_push_out_is_recorded() {
+    let folder = coffer_testkit::folder();
+    let audit =
+        open_at(folder.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
+    audit.written(vec![change(1)]);
+    audit.written(large(Call::SecretsRead, 2..=250));
+    let changes = held(&audit, Log::Changes);
+    let first = held(&audit, Log::Reads)[0].number;
+    assert_eq!(changes[0].index, 1);
+    assert_eq!(
+        changes[1].attribution.detail,
+        format!("dropped records 1 to {} of reads: more than 4 MiB", first - 1)
+    );
+}
+
+fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
+    for record in &mut records {
+        identity.clone_into(&mut record.attribution.identity);
+    }
+    records
+}
+
+#[test]
+fn one_identity_that_floods_a_log_evicts_no_record_of_another() {
+    for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
+        let (folder, mut audit) = (coffer_testkit::folder(), Audit::none());
+        // Each round is more than the log holds, and the shares outlast a restart.
+        for first in [1, 301, 601] {
+            drop(audit);
+            let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
+            audit = open_at(folder.path(), settings).unwrap();
+            audit.written(by("alice", vec![record(call, first)]));
+            audit.written(by("mallory", large(call, first + 1..=first + 299)));
+            audit.flush().unwrap();
+        }
+        let of = |who: &str| {
+            let filter = Filter { who: vec![who.to_owned()], ..Filter::default() };
+            let rescued = audit.rescued(log).unwrap();
+            let records = all_pages(false, |span| rescued.page(&filter, span).unwrap());
+            records.into_iter().map(|record| record.index).collect::<Vec<_>>()
+        };
+        assert_eq!(of("alice"), [1, 301, 601]);
+        assert!((80..90).contains(&of("mallory").len()), "2 MiB: {}", of("mallory").len());
+        let all = all_pages(false, |span| {
+            audit.rescued(log).unwrap().page(&Filter::default(), span).unwrap()
+        });
+        assert!(!all.iter().any(Record::is_drop_notice));
+    }
+}
+
+#[test]
+fn records_that_are_rescued_one_by_one_pay_for_their_padding() {
+    let folder = coffer_testkit::folder();
+    let home = home(&folder);
+    let full = home.open(Log::Changes, &mut |_| {}).unwrap();
+    full.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
+    let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
+    (1..=600).for_each(|number| rescue.save(&full.chain, number..=number).unwrap());
+    // A share is 2 MiB, and each write takes a block of 4 KiB.
+    assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
+}
+
+fn home(folder: &TestFolder) -> Home {
+    let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
+    Home { place, key: key(), fault: |fault| panic!("{fault}"), pulses: Default::default() }
+}
+
+#[test]
+fn a_large_audit_takes_records_while_it_is_read_and_writes_each_once() {
+    let folder = coffer_testkit::folder();
+    open(&folder).written(vec![change(1)]);
+    let home = home(&folder);
+    assert!(!home.is_large().unwrap());
+    (0..50).for_each(|n| std::fs::write(folder.path().join(format!("reads/{n}")), "").unwrap());
+    assert!(home.is_large().unwrap());
+    let (go_on, held_back) = std::sync::mpsc::channel::<()>();
+    let audit =
+        Audit::start(home, Settings::default(), Some(move || _ = held_back.recv())).unwrap();
+    audit.written(vec![change(1), change(2)]);
+    assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
+    drop(go_on);
+    assert_eq!(held(&audit, Log::Changes).iter().map(|one| one.index).collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
+fn records_go_after_their_time_but_for_the_last_of_them() {
+    let folder = coffer_testkit::folder();
+    let aged = |(index, days): (u64, u64)| {
+        let at = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
+        Record { at, ..change(index) }
+    };
+    open(&folder).written((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
+    let changes = held(&open(&folder), Log::Changes);
+    assert_eq!(changes.iter().map(|one| one.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
+    assert_eq!(
+        changes[3].attribution.detail,
+        "dropped records 1 to 2 of changes: older than 365 days"
+    );
+}
+
+// Cases 27, 55.
+#[test]
+fn an_edited_record_breaks_the_chain() {
+    let folder = coffer_testkit::folder();
+    let audit = open(&folder);
+    for index in 1..=3 {
+        audit.written(vec![change(index)]);
+        audit.flush().unwrap();
+    }
+    let chain = audit.chain(Log::Changes).unwrap();
+    chain.verify(&|| true).unwrap();
+    assert!(matches!(chain.verify(&|| false), Err(LogError::Cancelled)), "nobody waits");
+    drop(audit);
+    // A second start covers what the first one wrote.
+    drop(open(&folder));
+    let path = folder.path().join("0000000000000001.seg");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[4096 * 2 + 70] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    let broken = open_at(folder.path(), Settings::default()).err().unwrap();
+    assert!(matches!(broken, LogError::Damaged { offset: 8192, .. }), "{broken}");
+}
+
+/// The second process is this test again, with a folder in its environment, and ends as a daemon would.
+#[test]
+fn a_process_whose_audit_has_ended_does_not_go_on_without() {
+    const FOLDER: &str = "AUDIT_THAT_HAS_ENDED";
+    if let Some(path) = std::env::var_os(FOLDER) {
+        let audit = open_at(path.as_ref(), Settings::default()).unwrap();
+        audit.0.as_ref().unwrap().waiting.end();
+        let begun = Instant::now();
+        while begun.elapsed() < Duration::from_secs(30) {
+            audit.called(listing());
+        }
+        return;
+    }
+    let folder = coffer_testkit::folder();
+    let mut again = Command::new(std::env::current_exe().unwrap());
+    again.args(["--exact", "tests::a_process_whose_audit_has_ended_does_not_go_on_without"]);
+    let ended = again.env(FOLDER, folder.path()).output().unwrap();
+    assert_eq!(ended.status.code(), Some(70), "{ended:?}");
+}

@@ -1,0 +1,71 @@
+//! Sinks that work, hang and come back.
+
+use std::os::unix::net::UnixDatagram;
+
+use serde_json::Value;
+
+use super::*;
+
+fn with_sink(folder: &TestFolder, sink: Option<Sink>) -> Audit {
+    let settings =
+        Settings { max_bytes: 4 << 20, sinks: sink.into_iter().collect(), ..Settings::default() };
+    open_at(folder.path(), settings).unwrap()
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !condition() {
+        assert!(begun.elapsed() < Duration::from_mins(1), "{what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+// Case 55.
+#[test]
+fn a_sink_that_hangs_holds_nothing_up_and_says_what_it_missed() {
+    let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
+    let path = elsewhere.path().join("journal");
+    let journal = UnixDatagram::bind(&path).unwrap();
+    journal.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
+    let audit = with_sink(&folder, Some(Sink::Journal(path)));
+    let next = || {
+        let mut entry = vec![0; 64 << 10];
+        let length = journal.recv(&mut entry).unwrap();
+        let entry = std::str::from_utf8(&entry[..length]).unwrap();
+        let message = entry.strip_prefix("SYSLOG_IDENTIFIER=coffer-audit\nPRIORITY=6\nMESSAGE=");
+        serde_json::from_str::<Value>(message.unwrap()).unwrap()
+    };
+    assert!(next()["Detail"].as_str().unwrap().starts_with("sink changed from none to journal /"));
+    // Nobody reads the socket meanwhile, and it takes few entries.
+    audit.written(large(Call::SecretsRead, 1..=800));
+    audit.flush().unwrap();
+    assert!(audit.sinks()[0].behind > 0);
+    let (mut taken, mut has_said) = (0, false);
+    for line in std::iter::repeat_with(next).take_while(|line| line["Index"] != 800) {
+        taken += u64::from(line["Log"] == "reads");
+        has_said |= line["Missed"].is_string();
+    }
+    let facts = audit.sinks().remove(0);
+    assert!(has_said && facts.missed > 0 && taken + 1 + facts.missed == 800, "{taken}, {facts:?}");
+    assert_eq!(facts.trouble, Some(format!("it missed {} records", facts.missed)));
+    let details: Vec<_> =
+        held(&audit, Log::Changes).into_iter().map(|one| one.attribution.detail).collect();
+    assert!(details.iter().any(|detail| detail.contains("journal missed records ")), "{details:?}");
+}
+
+#[test]
+fn a_file_gets_each_record_once_over_a_restart_and_that_it_is_turned_off_is_recorded() {
+    let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
+    let path = elsewhere.path().join("audit.jsonl");
+    for index in 1..=2 {
+        let audit = with_sink(&folder, Some(Sink::File(path.clone())));
+        audit.written(vec![change(index)]);
+        let cursor = || std::fs::read_to_string(folder.path().join("file.cursor")).unwrap();
+        wait_until("it has caught up", || cursor().contains(&format!("[{},0,0]", index + 1)));
+    }
+    let text = std::fs::read_to_string(&path).unwrap();
+    let index = |line| serde_json::from_str::<Value>(line).unwrap()["Index"].as_u64().unwrap();
+    assert_eq!(text.lines().map(index).collect::<Vec<_>>(), [0, 1, 2]);
+    let last = held(&with_sink(&folder, None), Log::Changes).pop().unwrap();
+    assert!(last.attribution.detail.ends_with("audit.jsonl to none"), "{last:?}");
+}

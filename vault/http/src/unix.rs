@@ -1,0 +1,199 @@
+//! HTTP over a Unix socket of this machine: one connection for each question. For Docker's engine and its plugins.
+
+use std::fmt::Write as _;
+use std::future::poll_fn;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::{Body, Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+/// One question that can be answered at once.
+const CALL_MAX: Duration = Duration::from_mins(1);
+/// An answer as a whole: a Docker Engine says some 10 KiB of a container.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+pub const JSON: &str = "application/json";
+
+/// Why there is no answer that can be used.
+#[derive(Debug, thiserror::Error)]
+pub enum LocalError {
+    #[error("nobody answers at {}", path.display())]
+    Reach {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("it does not speak HTTP as it should")]
+    Http(#[from] hyper::Error),
+    #[error("the question cannot be written")]
+    Request(#[from] hyper::http::Error),
+    /// In its own words.
+    #[error("{text}")]
+    Refused { status: StatusCode, text: String },
+    #[error("no answer within {} s", .0.as_secs())]
+    Late(Duration),
+    #[error("the answer has more than {ANSWER_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("the answer is no JSON")]
+    Json(#[from] serde_json::Error),
+    #[error("the answer lacks {0}")]
+    Missing(&'static str),
+}
+
+impl LocalError {
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, .. })
+    }
+
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Refused { status: StatusCode::CONFLICT, .. })
+    }
+}
+
+/// The way to a socket.
+#[derive(Debug, Clone)]
+pub struct Local(Arc<Path>);
+
+/// Text as it stands in a query.
+pub fn quoted(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/:".contains(&byte);
+    text.bytes().fold(String::new(), |mut quoted, byte| {
+        if is_plain(byte) {
+            quoted.push(char::from(byte));
+        } else {
+            // Into a string nothing fails.
+            write!(quoted, "%{byte:02X}").ok();
+        }
+        quoted
+    })
+}
+
+impl Local {
+    pub fn at(socket: PathBuf) -> Self {
+        Self(socket.into())
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.0
+    }
+
+    /// Whoever serves it, as the kernel says.
+    pub async fn process(&self) -> Result<Option<i32>, LocalError> {
+        let credentials = self.connect().await?.peer_cred();
+        Ok(credentials.ok().and_then(|peer| peer.pid()))
+    }
+
+    async fn connect(&self) -> Result<UnixStream, LocalError> {
+        let failed = |source| LocalError::Reach { path: self.0.to_path_buf(), source };
+        let connecting = timeout(CALL_MAX, UnixStream::connect(&self.0)).await;
+        connecting.map_err(|_| LocalError::Late(CALL_MAX))?.map_err(failed)
+    }
+
+    /// Asks for something, and gives the answer to be read as it comes.
+    pub async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        body: (&str, String),
+    ) -> Result<Incoming, LocalError> {
+        self.open_with(method, path, body, None).await
+    }
+
+    /// The same with one header more.
+    pub async fn open_with(
+        &self,
+        method: Method,
+        path: &str,
+        (kind, body): (&str, String),
+        header: Option<(&str, &str)>,
+    ) -> Result<Incoming, LocalError> {
+        let stream = TokioIo::new(self.connect().await?);
+        let (mut sender, connection) = http1::handshake(stream).await?;
+        // Ends with the sender and the answer.
+        drop(tokio::spawn(connection));
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, "docker")
+            .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
+            .header(CONTENT_TYPE, kind);
+        if let Some((name, value)) = header {
+            request = request.header(name, value);
+        }
+        let answer = sender.send_request(request.body(body)?).await?;
+        let status = answer.status();
+        if status.is_success() {
+            return Ok(answer.into_body());
+        }
+        let said = read(answer.into_body()).await?;
+        let told = serde_json::from_slice::<Value>(&said).ok();
+        let told = told.as_ref().and_then(|told| told["message"].as_str().map(str::to_owned));
+        let text = told.unwrap_or_else(|| format!("the answer is {status}"));
+        Err(LocalError::Refused { status, text })
+    }
+
+    /// The whole answer, if it comes within so long.
+    pub async fn answer(
+        &self,
+        method: Method,
+        path: &str,
+        body: (&str, String),
+        patience: Duration,
+    ) -> Result<Vec<u8>, LocalError> {
+        let asking = async { read(self.open(method, path, body).await?).await };
+        timeout(patience, asking).await.map_err(|_| LocalError::Late(patience))?
+    }
+
+    /// Asks what it knows at once. Without an answer there is `Null`.
+    pub async fn ask(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Value, LocalError> {
+        let body = body.map_or_else(String::new, |body| body.to_string());
+        let answer = self.answer(method, path, (JSON, body), CALL_MAX).await?;
+        Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
+    }
+}
+
+/// The next part of an answer; none at its end.
+pub async fn next(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> {
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
+        if let Ok(data) = frame?.into_data() {
+            return Ok(Some(data));
+        }
+    }
+    Ok(None)
+}
+
+pub async fn read(mut body: Incoming) -> Result<Vec<u8>, LocalError> {
+    let mut answer = Vec::new();
+    while let Some(data) = next(&mut body).await? {
+        if answer.len() + data.len() > ANSWER_BYTES_MAX {
+            return Err(LocalError::TooLarge);
+        }
+        answer.extend_from_slice(&data);
+    }
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_is_written_so_that_it_is_one_word() {
+        assert_eq!(quoted("a/b:1.2"), "a/b:1.2");
+        assert_eq!(quoted("{\"x\": [1&2]}"), "%7B%22x%22:%20%5B1%262%5D%7D");
+    }
+}

@@ -1,0 +1,7 @@
+//! Calls to other nodes.
+
+pub mod audit;
+pub mod ca;
+pub mod certificate;
+pub mod peers;
+pub mod wire;

@@ -1,0 +1,237 @@
+//! Pages of audit records between nodes: as messages, read from this node's files, and asked of a worker by its session.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use coffer_audit::secret_access::{self, Opened};
+use coffer_audit::{Audit, Filter, Page, Record, Span};
+use coffer_core::audit::Log;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::time::Timestamp;
+use coffer_pki::client::Holder;
+use coffer_pki::issued::Subject;
+use coffer_proto::v1;
+use coffer_proto::v1::audit_relay_client::AuditRelayClient;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::spawn_blocking;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// The log of opened files, which every node has.
+pub const OPENS: &str = "opens";
+/// Records of one page.
+pub const PAGE_RECORDS_MAX: u32 = 256;
+/// Questions that wait for one worker.
+const QUESTIONS_MAX: usize = 16;
+
+/// Pages are read one at a time, so that questions take one processor at most. Root on this node does not wait for that.
+static READING: Semaphore = Semaphore::const_new(1);
+
+/// The records on this node's disk.
+#[derive(Clone)]
+pub struct Files {
+    /// None on a worker.
+    pub audit: Audit,
+    pub opens: PathBuf,
+}
+
+impl Files {
+    pub async fn page(
+        &self,
+        asked: v1::AuditPageRequest,
+        is_root: bool,
+    ) -> Result<v1::AuditPage, Status> {
+        let turn = if is_root { None } else { READING.acquire().await.ok() };
+        let files = self.clone();
+        let read = spawn_blocking(move || {
+            let _turn = turn;
+            files.read(asked)
+        });
+        let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
+        read.map_err(|error| Status::data_loss(format!("its records cannot be read: {error}")))
+    }
+
+    fn read(&self, asked: v1::AuditPageRequest) -> io::Result<v1::AuditPage> {
+        let limit = usize::try_from(asked.limit.clamp(1, PAGE_RECORDS_MAX)).unwrap_or(1);
+        let span = Span { from: asked.from, is_backwards: asked.backwards, limit };
+        let filter = parse_filter(asked.filter.unwrap_or_default());
+        let filter = filter.ok_or_else(|| io::Error::other("the filter is not understood"))?;
+        if asked.log == OPENS {
+            return Ok(page_to(secret_access::page(&self.opens, &filter, span)?, open_to));
+        }
+        if let Some(log) = Log::parse_rescued(&asked.log) {
+            let page =
+                self.audit.rescued(log).map(|chain| chain.page(&filter, span)).transpose()?;
+            return Ok(page_to(page.unwrap_or_else(|| Page::empty(span)), record_to));
+        }
+        let chain = Log::parse(&asked.log).and_then(|log| self.audit.chain(log));
+        let chain = chain.ok_or_else(|| io::Error::other("there is no such log here"))?;
+        if asked.sync {
+            self.audit.sync()?;
+        }
+        Ok(page_to(chain.page(&filter, span)?, record_to))
+    }
+}
+
+fn parse_filter(filter: v1::AuditFilter) -> Option<Filter> {
+    let v1::AuditFilter { since, until, who, objects, calls, logs, refused, removed } = filter;
+    Some(Filter {
+        since: Timestamp::from_nanos(since),
+        until: until.map(Timestamp::from_nanos),
+        who,
+        objects: objects.iter().map(|id| ObjectId::parse(id).ok()).collect::<Option<_>>()?,
+        calls: calls.into_iter().map(|call| call.try_into().ok()).collect::<Option<_>>()?,
+        logs: logs.iter().map(|log| Log::parse(log)).collect::<Option<_>>()?,
+        is_refused: refused,
+        removed: Some(removed).filter(|removed| !removed.is_empty()),
+    })
+}
+
+fn page_to<T>(page: Page<T>, message: fn(T) -> v1::AuditRecord) -> v1::AuditPage {
+    let Page { records, next, first, first_at, last } = page;
+    let records = records.into_iter().map(message).collect();
+    v1::AuditPage { records, next, first, first_at: first_at.nanos(), last, error: String::new() }
+}
+
+fn object(id: String) -> v1::AuditObject {
+    v1::AuditObject { id, ..v1::AuditObject::default() }
+}
+
+/// With the names of what it removed: the manager that was asked takes out those that its reader may not see.
+fn record_to(record: Record) -> v1::AuditRecord {
+    let (call, address, client) =
+        (record.call().to_owned(), record.address(), record.actor.client.as_deref());
+    let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
+    let objects = record.touched.iter().zip(versions).map(|(id, version)| {
+        let removed = record.removed.iter().find(|one| one.id == *id);
+        let (kind, name) =
+            removed.map(|one| (one.kind.to_string(), one.name.clone())).unwrap_or_default();
+        v1::AuditObject { id: id.to_string(), kind, name, version }
+    });
+    // Where nobody called, the nodes that got certificates say what it is about.
+    let issued = record.issued.iter().filter(|_| record.has_no_caller());
+    let issued = issued.filter_map(|one| match &one.facts.subject {
+        Subject::Node { id, .. } => Some(object(id.clone())),
+        Subject::Authority | Subject::Unread => None,
+    });
+    let hex = |id: [u8; 16]| id.map(|byte| format!("{byte:02x}")).concat();
+    v1::AuditRecord {
+        number: record.number,
+        at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),
+        uid: record.actor.uid,
+        pid: record.actor.pid,
+        call,
+        objects: objects.chain(issued).collect(),
+        outcome: record.outcome,
+        request_id: record.request.map_or_else(String::new, hex),
+        index: record.index,
+        node: record.actor.node.map_or_else(String::new, |node| node.to_string()),
+        times: record.times.into(),
+        client: client.map_or_else(String::new, |client| client.name().to_owned()),
+        client_serial: client.map_or_else(String::new, Holder::serial_text),
+        address,
+        note: record.actor.note.as_str().to_owned(),
+        login_user: record.actor.login_user.as_deref().unwrap_or_default().to_owned(),
+        identity: record.attribution.identity,
+        login: record.attribution.login,
+        binding: record.attribution.binding,
+        detail: record.attribution.detail,
+        ..v1::AuditRecord::default()
+    }
+}
+
+fn open_to(Opened { number, at, what, times }: Opened) -> v1::AuditRecord {
+    let service = what.service.map(|service| object(service.to_string()));
+    as_open(v1::AuditRecord {
+        number,
+        at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
+        uid: what.uid,
+        pid: what.pid,
+        objects: vec![object(what.object)],
+        outcome: if what.is_refused {
+            i32::from(Code::PermissionDenied).cast_unsigned()
+        } else {
+            0
+        },
+        times,
+        open: Some(v1::AuditOpen {
+            task: what.task.to_string(),
+            service,
+            version: what.version,
+            program: what.program,
+            reader: what.reader,
+            gap: what.gap,
+        }),
+        ..v1::AuditRecord::default()
+    })
+}
+
+/// Without all that an open cannot say: a worker must not pass its words off as a person's call.
+pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
+    let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
+    let objects = objects.into_iter().take(1).map(|one| object(one.id)).collect();
+    let open = open.unwrap_or_default();
+    let open = Some(v1::AuditOpen { service: open.service.map(|one| object(one.id)), ..open });
+    let call = "open".to_owned();
+    v1::AuditRecord {
+        number,
+        at,
+        uid,
+        pid,
+        call,
+        objects,
+        outcome,
+        times,
+        open,
+        ..v1::AuditRecord::default()
+    }
+}
+
+/// A worker's side: answers whoever leads, until the session ends. An older manager asks nothing.
+pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
+    let (files, (pages, waiting)) = (Files { audit: Audit::none(), opens }, mpsc::channel(1));
+    let mut asked =
+        AuditRelayClient::new(channel).serve(ReceiverStream::new(waiting)).await?.into_inner();
+    while let Some(question) = asked.message().await? {
+        let failed = |status: Status| v1::AuditPage {
+            error: status.message().to_owned(),
+            ..v1::AuditPage::default()
+        };
+        // Without a receiver the next message is the end.
+        pages.send(files.page(question, false).await.unwrap_or_else(failed)).await.ok();
+    }
+    Ok(())
+}
+
+/// What a worker is to be asked, and who waits for its answer.
+pub type Question = (v1::AuditPageRequest, oneshot::Sender<v1::AuditPage>);
+
+/// The workers that take questions from this manager.
+#[derive(Default)]
+pub struct Relay(Mutex<BTreeMap<NodeId, mpsc::Sender<Question>>>);
+
+impl Relay {
+    /// A worker takes questions from now on; what it took them with before gets no more.
+    pub fn listen(&self, node: NodeId) -> mpsc::Receiver<Question> {
+        let (sender, questions) = mpsc::channel(QUESTIONS_MAX);
+        let mut all = self.0.lock();
+        all.retain(|_, sender| !sender.is_closed());
+        all.insert(node, sender);
+        questions
+    }
+
+    pub async fn ask(
+        &self,
+        node: NodeId,
+        asked: v1::AuditPageRequest,
+    ) -> Result<v1::AuditPage, Status> {
+        let gone =
+            || Status::unavailable("it has no session with the leader, or runs an older cofferd");
+        let (worker, (answer, answered)) = (self.0.lock().get(&node).cloned(), oneshot::channel());
+        worker.ok_or_else(gone)?.send((asked, answer)).await.map_err(|_| gone())?;
+        answered.await.map_err(|_| gone())
+    }
+}

@@ -1,0 +1,76 @@
+//! A certificate for a new key of this node, from another manager: by the certificate that the node has, or by its key
+//! alone if nobody believes that any more.
+
+use coffer_core::id::NodeId;
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::node::Availability;
+use coffer_os::clock;
+use coffer_pki::Credentials;
+use coffer_pki::csr::Fresh;
+use coffer_pki::identity::{Claim, IdentityError, verify_chain};
+use coffer_pki::pem::{PemError, pem_to_der};
+use coffer_tls::{Tls, dial_once, is_believed};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::ca;
+
+/// The name that every manager's certificate has, whoever leads.
+pub const ANY_MANAGER: &str = "swarm-ca";
+
+/// Why a manager gave no certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum CertifyError {
+    #[error("no answer in time")]
+    Late,
+    #[error("{0}")]
+    Refused(String),
+    #[error("the certificate that was issued is not PEM")]
+    Pem(#[from] PemError),
+    #[error("the certificate that was issued is not believed")]
+    Identity(#[from] IdentityError),
+    #[error("the certificate that was issued is another node's")]
+    AnotherNodes,
+}
+
+/// Asks the manager at an address. The answer counts if it holds under what this node believes.
+pub async fn certify(
+    addr: &str,
+    tls: &Tls,
+    node: NodeId,
+    own: &Fresh,
+) -> Result<(Credentials, Claim), CertifyError> {
+    let known = ask(addr, tls.client(), own).await;
+    let chain = match known {
+        // Whatever it was: who is not believed hears of it at the end of a handshake, and nowhere else.
+        Err(_) if matches!(is_believed(tls.client(), addr, ANY_MANAGER).await, Ok(false)) => {
+            ask(addr, tls.returning_client(), own).await?
+        }
+        known => known?,
+    };
+    let roots = tls.roots();
+    let der = pem_to_der(&chain)?;
+    let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
+    let claim = verify_chain(&der, &roots, clock::now().secs())?;
+    if claim.node != node.as_str() || claim.key != own.public.digest() {
+        return Err(CertifyError::AnotherNodes);
+    }
+    let key = Zeroizing::new(own.key.expose().to_vec());
+    Ok((Credentials { chain, key, roots: roots.to_string() }, claim))
+}
+
+async fn ask(
+    addr: &str,
+    config: std::sync::Arc<rustls::ClientConfig>,
+    own: &Fresh,
+) -> Result<String, CertifyError> {
+    let asking = async {
+        let channel = dial_once(config, addr, ANY_MANAGER).await;
+        let channel = channel
+            .map_err(|error| CertifyError::Refused(coffer_os::error_chain::chain(&error)))?;
+        let issued = ca::issue(channel, own.request.clone(), "", Availability::Active).await;
+        issued.map_err(|status| CertifyError::Refused(status.message().to_owned()))
+    };
+    let issued = timeout(2 * WORKER_CALL_MAX, asking).await.map_err(|_| CertifyError::Late)??;
+    Ok(issued.certificate)
+}

@@ -1,0 +1,247 @@
+//! `Managers` of another manager: what managers give each other besides Raft.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use coffer_core::command::ManagerPlace;
+use coffer_core::health::Warning;
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::limits::{
+    MANAGER_LIST_BYTES_MAX, MANAGERS_TOLD_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
+};
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{KeyPin, PINS_MAX};
+use coffer_core::peer_set::MemberList;
+use coffer_core::unlock::UnlockKey;
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
+use coffer_proto::v1;
+use coffer_proto::v1::managers_client::ManagersClient;
+use coffer_proto::v1::peers_client::PeersClient;
+use coffer_raft::carried_from;
+use coffer_storage::diskkey::Locked;
+use coffer_storage::keyring::Carried;
+use coffer_storage::node::Membership;
+use coffer_tls::{Dialer, Lane};
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+use zeroize::Zeroizing;
+
+/// What a new manager is told.
+pub struct Admitted {
+    pub cluster: ClusterId,
+    pub raft_id: u64,
+    pub recovery_epoch: u32,
+    pub membership: MemberList,
+    pub keys: Carried,
+    /// Present while autolock is on.
+    pub locked: Option<Locked>,
+}
+
+/// A reply to a probe, before its sender is authenticated.
+pub struct Probed {
+    pub node: NodeId,
+    /// The address that the sender announces, or empty.
+    pub addr: String,
+    pub recovery_epoch: u32,
+    pub has_leader: bool,
+    pub removed: BTreeSet<u64>,
+    pub deleted: BTreeSet<u64>,
+    pub rollovers: Vec<Rollover>,
+    pub membership: MemberList,
+}
+
+fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
+    ManagersClient::new(dialer.channel(node_id, Lane::Calls))
+}
+
+/// Asks another manager for the data keys.
+pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<Carried, Status> {
+    carried_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
+}
+
+/// Asks another manager to issue this manager's certificate. It appears in the node's record.
+pub async fn renew(
+    dialer: &Dialer,
+    node_id: &str,
+    request: &str,
+    in_use: KeyPin,
+) -> Result<(), Status> {
+    let request = v1::RenewManagerRequest { request: request.into(), key_in_use: in_use.0.into() };
+    client(dialer, node_id).renew(request).await.map(drop)
+}
+
+/// Asks to be admitted as a manager with this address and peer key.
+pub async fn admit(
+    channel: Channel,
+    place: &ManagerPlace,
+    peer_key: KeyPin,
+) -> Result<Admitted, Status> {
+    let ManagerPlace { addr, hostname, engine_version, level, machine: _ } = place.clone();
+    let (level, peer_key) = (level.0, peer_key.0.to_vec());
+    let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
+    let answer = ManagersClient::new(channel).admit(request).await?.into_inner();
+    let (unlock_key, version) = (Zeroizing::new(answer.unlock_key), answer.lock_version);
+    let locked = match unlock_key.as_slice().try_into() {
+        Ok(key) => Some(Locked { key: UnlockKey::new(key), version }),
+        Err(_) if unlock_key.is_empty() => None,
+        Err(_) => return Err(invalid("unlock key")),
+    };
+    Ok(Admitted {
+        cluster: ClusterId::parse(&answer.cluster_id).map_err(|_| invalid("cluster ID"))?,
+        raft_id: answer.raft_id,
+        recovery_epoch: answer.recovery_epoch,
+        membership: members_from(answer.membership)?,
+        keys: carried_from(answer.keys)?,
+        locked,
+    })
+}
+
+/// Announces this manager's address, and asks which of these members were removed.
+pub async fn probe(
+    channel: Channel,
+    own: Membership,
+    addr: String,
+    rollovers: &[Rollover],
+    members: Vec<(NodeId, u64)>,
+) -> Result<Probed, Status> {
+    let members = members.into_iter().map(|(id, raft_id)| v1::ListedManager {
+        node_id: id.to_string(),
+        raft_id,
+        ..v1::ListedManager::default()
+    });
+    let request = v1::ProbeRequest {
+        cluster_id: own.cluster.to_string(),
+        addr,
+        members: members.collect(),
+        node_id: own.node.to_string(),
+        rollovers: rollovers.iter().map(Rollover::encode).collect(),
+    };
+    let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
+    let answer = client.probe(request).await?.into_inner();
+    Ok(Probed {
+        node: NodeId::parse(&answer.node_id).map_err(|_| invalid("node ID"))?,
+        addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
+        recovery_epoch: answer.recovery_epoch,
+        has_leader: answer.has_leader,
+        removed: answer.removed.into_iter().take(MANAGERS_TOLD_MAX).collect(),
+        deleted: answer.deleted.into_iter().take(MANAGERS_TOLD_MAX).collect(),
+        rollovers: rollovers_from(&answer.rollovers),
+        membership: members_from(answer.membership)?,
+    })
+}
+
+fn invalid(what: &str) -> Status {
+    Status::internal(format!("the manager's response has an invalid {what}"))
+}
+
+pub fn members_to(list: &MemberList) -> v1::MemberList {
+    v1::MemberList { index: list.index, members: list.members.iter().map(listed_to).collect() }
+}
+
+fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
+    let v1::MemberList { index, members } = list.unwrap_or_default();
+    let members = members.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
+    let members = members.collect::<Option<_>>().ok_or_else(|| invalid("list of members"))?;
+    Ok(MemberList { index, members })
+}
+
+/// Asks whoever answers who the managers are, and how its own keys followed each other.
+pub async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
+    let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
+    let answer = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
+    let managers = answer.managers.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
+    let managers = managers.collect::<Option<Vec<_>>>();
+    let managers = managers.ok_or_else(|| Status::internal("the managers' list does not read"))?;
+    Ok((rollovers_from(&answer.rollovers), managers))
+}
+
+pub fn rollovers_from(all: &[Vec<u8>]) -> Vec<Rollover> {
+    all.iter().take(ROLLOVERS_MAX).filter_map(|one| Rollover::decode(one)).collect()
+}
+
+fn listed_from(one: v1::ListedManager) -> Option<ListedManager> {
+    let is_place = one.addr.is_empty() || one.addr.parse::<SocketAddr>().is_ok();
+    let keys = one
+        .keys
+        .iter()
+        .filter(|_| is_place)
+        .take(PINS_MAX)
+        .map(|key| Some(KeyPin(key.as_slice().try_into().ok()?)));
+    let (id, keys) = (NodeId::parse(&one.node_id).ok()?, keys.collect::<Option<_>>()?);
+    Some(ListedManager { id, raft_id: one.raft_id, addr: one.addr, keys })
+}
+
+pub fn listed_to(one: &ListedManager) -> v1::ListedManager {
+    let keys = one.keys.iter().map(|key| key.0.to_vec()).collect();
+    let (node_id, addr) = (one.id.to_string(), one.addr.clone());
+    v1::ListedManager { node_id, raft_id: one.raft_id, addr, keys }
+}
+
+/// Checks that a peer is running, and returns its clock.
+pub(crate) async fn hello(dialer: &Dialer, node_id: &str) -> Result<v1::HelloResponse, Status> {
+    Ok(client(dialer, node_id).hello(v1::HelloRequest {}).await?.into_inner())
+}
+
+/// What tasks of a service wrote where another manager hears of it.
+pub async fn logs(
+    dialer: &Dialer,
+    node_id: &str,
+    asked: v1::LogsRequest,
+) -> Result<Streaming<v1::LogsChunk>, Status> {
+    let channel = dialer.channel(node_id, Lane::Output);
+    Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
+}
+
+/// For calls about another manager's audit. Like the output of tasks, they hold up nothing else.
+pub fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
+    ManagersClient::new(dialer.channel(node_id, Lane::Output))
+}
+
+/// What one manager says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    pub term: u64,
+    /// Whom it follows; itself, if it leads and a majority answers it.
+    pub leader_id: String,
+    pub last_index: u64,
+    pub followers: BTreeMap<String, Follower>,
+    /// What is to be seen there alone.
+    pub warnings: Vec<Warning>,
+    /// The last lock version that it has applied to its disk.
+    pub lock_version: u32,
+}
+
+/// Another manager, as the leader knows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Follower {
+    pub matched: Option<u64>,
+    pub silent_ms: Option<u64>,
+}
+
+/// Asks a peer for its report.
+pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
+    let answer = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
+    let followers = answer.followers.into_iter();
+    let followers = followers.map(|one| {
+        let v1::FollowerState { node_id, matched, silent_ms } = one;
+        (node_id, Follower { matched, silent_ms })
+    });
+    let warnings = answer.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|one| Warning {
+        text: line(&one.text),
+        cure: line(&one.cure),
+        is_urgent: one.urgent,
+    });
+    Ok(Report {
+        term: answer.term,
+        leader_id: answer.leader_id,
+        last_index: answer.last_index,
+        followers: followers.collect::<BTreeMap<_, _>>(),
+        warnings: warnings.collect(),
+        lock_version: answer.lock_version,
+    })
+}
+
+/// What is shown on another node's terminal: one line, and not without end.
+pub fn line(text: &str) -> String {
+    text.chars().filter(|one| !one.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
+}

@@ -1,0 +1,64 @@
+//! Times, numbers and ports as the messages of nodes have them.
+
+use coffer_core::service::{Port, Protocol, Word};
+use coffer_proto::swarmkit;
+
+/// A time of nodes' protocol.
+pub fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
+    let swarmkit::Period { seconds, nanos } = time.unwrap_or_default();
+    let (secs, nanos) = (u64::try_from(seconds).unwrap_or(0), u64::try_from(nanos).unwrap_or(0));
+    secs.saturating_mul(1_000_000_000).saturating_add(nanos)
+}
+
+/// The same on its way out.
+pub fn time_of(nanos: u64) -> swarmkit::Period {
+    let seconds = i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX);
+    let nanos = i32::try_from(nanos % 1_000_000_000).unwrap_or(0);
+    swarmkit::Period { seconds, nanos }
+}
+
+/// Swarm's way to say how many lines: 0 is all, and -1 is none.
+pub fn tail_to(tail: Option<u32>) -> i64 {
+    tail.map_or(0, |lines| -1 - i64::from(lines))
+}
+
+pub fn tail_from(tail: i64) -> Option<u32> {
+    let lines = tail.checked_neg()?.checked_sub(1)?;
+    u32::try_from(lines).ok()
+}
+
+/// A port of the node's own address, in Swarm's words.
+pub fn port_to(port: Port) -> swarmkit::PortConfig {
+    const HOST_MODE: i32 = 1;
+    swarmkit::PortConfig {
+        protocol: i32::try_from(port.protocol.number()).unwrap_or(i32::MAX),
+        target_port: port.target.into(),
+        published_port: port.published.into(),
+        publish_mode: HOST_MODE,
+    }
+}
+
+/// Nothing of what is no port.
+pub fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
+    Some(Port {
+        protocol: Protocol::of_number(port.protocol.try_into().ok()?)?,
+        target: port.target_port.try_into().ok()?,
+        published: port.published_port.try_into().ok()?,
+        is_mesh: false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn how_many_lines_is_said_as_swarm_says_it() {
+        for (tail, wire) in [(None, 0), (Some(0), -1), (Some(10), -11)] {
+            assert_eq!(tail_to(tail), wire);
+            assert_eq!(tail_from(wire), tail);
+        }
+        assert_eq!(tail_from(5), None);
+        assert_eq!(tail_from(i64::MIN), None);
+    }
+}

@@ -1,0 +1,72 @@
+//! A manager's own certificate: renewed by itself long before it ends, with a new key each time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
+use coffer_core::renewal::{Verdict, judge};
+use coffer_core::state::State;
+use coffer_os::{clock, entropy};
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::Manager;
+use crate::manager::own_certificate::{RenewError, in_use, renew};
+
+/// Renews it in time.
+pub struct CertificateRenewal {
+    /// Managers that were founded together do not come back together.
+    draw: u32,
+}
+
+impl Default for CertificateRenewal {
+    fn default() -> Self {
+        Self { draw: u32::from_le_bytes(entropy::random()) }
+    }
+}
+
+impl Controller for CertificateRenewal {
+    const NAME: &'static str = "certificate-renewal";
+    const RETRY: Duration = RENEW_RETRY;
+    type Watched = ();
+    type Error = RenewError;
+
+    fn watched(&self, _state: &State) {}
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        _view: &View,
+        _leads: bool,
+    ) -> Result<Next, RenewError> {
+        look(manager, self.draw).await.map(Next::After)
+    }
+
+    fn tell(error: &str) {
+        tracing::warn!(error, "this manager's certificate could not be renewed; retrying");
+    }
+}
+
+/// One look. Gives when to look again: never long, since clocks are set and machines sleep.
+async fn look(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
+    // What is in use decides, not what the record says: a crash may have come between the two.
+    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
+    let own = manager.node_id().to_string();
+    let members = manager.consensus().standing().members;
+    let clocks = &manager.meters().clocks;
+    let others = members.iter().filter(|member| member.node_id != own);
+    let known =
+        others.filter_map(|member| Some((member.node_id.clone(), clocks.of(&member.node_id)?)));
+    let known: BTreeMap<_, _> = known.collect();
+    match judge(clock::now().secs(), due_secs, members.len() <= 1, &known) {
+        Verdict::Later(secs) => Ok(Duration::from_secs(secs).min(RENEW_LOOK_EVERY)),
+        Verdict::ClocksUnknown => Err(RenewError::ClocksUnknown),
+        Verdict::ClockAhead(ns) => Err(RenewError::ClockAhead(Duration::from_nanos(ns).as_secs())),
+        Verdict::Now => {
+            renew(manager).await?;
+            tracing::info!("this manager has a new certificate");
+            Ok(RENEW_RETRY)
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! What the other managers' clocks say: asked regularly, kept for a while, shown by `coffer status` and the
+//! metrics. Nothing is decided by them here.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use coffer_core::clocks::Difference;
+use coffer_core::limits::{CLOCK_ASK_EVERY, DIAL_MS_MAX};
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
+use coffer_raft::{MemberStatus, View};
+use tokio::time::timeout;
+
+use super::{Controller, Next};
+use crate::client;
+use crate::manager::Manager;
+
+/// Asks the others what time it is there.
+pub struct ClockSkew;
+
+impl Controller for ClockSkew {
+    const NAME: &'static str = "clock-skew";
+    const RETRY: Duration = CLOCK_ASK_EVERY;
+    type Watched = ();
+    type Error = Infallible;
+
+    fn watched(&self, _state: &State) {}
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        _view: &View,
+        _leads: bool,
+    ) -> Result<Next, Infallible> {
+        let mut leads = manager.consensus().leads();
+        tokio::select! {
+            // A manager that ends waits for nobody's answer.
+            () = async { while leads.changed().await.is_ok() {} } => {}
+            () = ask_all(manager) => {}
+        }
+        Ok(Next::After(CLOCK_ASK_EVERY))
+    }
+}
+
+async fn ask_all(manager: &Manager) {
+    let own = manager.node_id().to_string();
+    let members = manager.consensus().standing().members;
+    let others = members.iter().filter(|member| member.node_id != own);
+    let asked = others.map(|member| async {
+        match ask(manager, member).await {
+            Some(difference) => manager.meters().clocks.keep(&member.node_id, difference),
+            None => tracing::debug!(node = member.node_id, "its clock is not known"),
+        }
+    });
+    futures_util::future::join_all(asked).await;
+}
+
+async fn ask(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
+    // The first question may have to make the connection: its time says nothing of the way.
+    question(manager, member).await?;
+    question(manager, member).await
+}
+
+async fn question(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
+    let (sent, start) = (clock::now(), Instant::now());
+    let call = client::peers::hello(manager.dialer(), &member.node_id);
+    let answer = timeout(Duration::from_millis(DIAL_MS_MAX), call).await.ok()?.ok()?;
+    let took_ns = u64::try_from(start.elapsed().as_nanos()).ok()?;
+    manager.meters().clients.heard(&answer.served_keys);
+    Some(Difference::measured(sent, took_ns, Timestamp::from_nanos(answer.clock)))
+}

@@ -1,0 +1,236 @@
+//! Rotating the data key: a new key, every value sealed anew under it, then the old keys destroyed.
+//!
+//! Each step can be done again, so that a crash or another leader at any of them is mended by starting over:
+//! the state says which epoch is wanted, which is in use, and which is the oldest that is needed.
+
+mod ring;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use coffer_core::command::{Action, Resealed, SealedAt, UseEpoch};
+use coffer_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::seal::{
+    DataKey, Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal,
+};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
+use coffer_os::entropy;
+use coffer_raft::{ProposeError, View};
+use coffer_storage::keyring::Keyring;
+use coffer_storage::keys::KeyChangeError;
+
+use super::{Controller, Next, run};
+use crate::manager::{CallError, Manager};
+
+/// After a failure, before it is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Why a rotation does not go on.
+#[derive(Debug, thiserror::Error)]
+enum RotationError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Keys(#[from] KeyChangeError),
+    #[error(transparent)]
+    Ring(#[from] ring::RingError),
+    #[error("a value under epoch {epoch} does not open")]
+    Value {
+        epoch: u32,
+        #[source]
+        source: OpenError,
+    },
+    #[error("the key of epoch {epoch} is gone, and values are still sealed under it")]
+    KeyGone { epoch: u32 },
+}
+
+/// Keeps this manager's keys in step with the state; on the leader, also rotates. Until consensus ends.
+pub async fn keep_keys(manager: Arc<Manager>) {
+    Box::pin(run(DataKeyRotation::default(), manager)).await;
+}
+
+#[derive(Default)]
+struct DataKeyRotation(Leading);
+
+impl Controller for DataKeyRotation {
+    const NAME: &'static str = "data-key-rotation";
+    const RETRY: Duration = RETRY;
+    type Watched = ([Epoch; 3], PendingActions);
+    type Error = RotationError;
+
+    fn watched(&self, state: &State) -> Self::Watched {
+        ([state.wanted_epoch(), state.epoch(), state.oldest_epoch()], state.pending_actions())
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        _leads: bool,
+    ) -> Result<Next, RotationError> {
+        follow(manager, view, &mut self.0).await?;
+        let waits = view.state.pending_actions().key_after_lock.is_some();
+        Ok(if waits { Next::Within(RETRY) } else { Next::Change })
+    }
+
+    fn tell(error: &str) {
+        tracing::warn!(error, "rotation of the data key waits");
+    }
+}
+
+/// What a leader remembers of what it began. Another one begins anew.
+#[derive(Default)]
+struct Leading {
+    /// The key that it made, and what for.
+    made: Option<(Wish, (Epoch, KeyDigest))>,
+    /// Since when its disk is locked, and which pending action asked for a key since.
+    locked: Option<(u64, Instant)>,
+}
+
+/// What a key is made for: the epoch that is wanted, and the pending actions.
+type Wish = (Epoch, Vec<u64>);
+
+async fn follow(
+    manager: &Manager,
+    view: &View,
+    leading: &mut Leading,
+) -> Result<(), RotationError> {
+    let state = &view.state;
+    if state.cluster().is_none() {
+        return Ok(());
+    }
+    let meant = state.key_in_use();
+    // A manager that replays its log passes through epochs whose keys the leader has destroyed.
+    if !manager.keys().ring().has(meant) && manager.read().await?.state.key_in_use() == meant {
+        ring::fetch(manager, meant).await?;
+    }
+    if manager.keys().ring().epochs().any(|epoch| epoch < state.oldest_epoch()) {
+        // The newest snapshot must not need an old key either.
+        manager.consensus().snapshot_now().await?;
+        manager.keys().drop_before(state.oldest_epoch())?;
+        tracing::info!("every value is sealed under the newest data key; older ones are destroyed");
+    }
+    if !manager.consensus().standing().is_leader {
+        *leading = Leading::default();
+        return Ok(());
+    }
+    let due = state.pending_actions().due_keys(leading.has_locked(manager, state));
+    if !due.is_empty() || state.wanted_epoch() > state.epoch() {
+        begin(manager, state.epoch(), (state.wanted_epoch(), due), leading).await?;
+    } else if state.epoch() != state.oldest_epoch() {
+        reseal(manager).await?;
+    }
+    Ok(())
+}
+
+impl Leading {
+    /// Whether this disk is locked, and the others have had time to lock theirs.
+    fn has_locked(&mut self, manager: &Manager, state: &State) -> bool {
+        let asked = state.pending_actions().key_after_lock;
+        let asked = asked.filter(|_| manager.locking().disk_key.is_locked());
+        let known = self.locked.filter(|(index, _)| Some(*index) == asked);
+        self.locked = known.or_else(|| Some((asked?, Instant::now())));
+        self.locked.is_some_and(|(_, since)| since.elapsed() >= KEY_AFTER_LOCK_DELAY)
+    }
+}
+
+/// Puts a new key into use. It is always one that this process generated: any other key in the
+/// keyring may be known to a manager that has left since.
+async fn begin(
+    manager: &Manager,
+    in_use: Epoch,
+    wish: Wish,
+    leading: &mut Leading,
+) -> Result<(), RotationError> {
+    let is_usable = |(epoch, digest): (Epoch, KeyDigest)| {
+        epoch > in_use && manager.keys().ring().has((epoch, Some(digest)))
+    };
+    let (epoch, digest) = match &leading.made {
+        Some((known, key)) if *known == wish && is_usable(*key) => *key,
+        _ => {
+            let key = manager.keys().add_epoch(in_use, !manager.consensus().is_alone())?;
+            tracing::info!(epoch = key.0.0, "a new data key was made");
+            key
+        }
+    };
+    let fulfils = wish.1.clone();
+    leading.made = Some((wish, (epoch, digest)));
+    // Replication sends the key ahead of this entry, so a majority has it once the entry commits.
+    manager.act(Action::UseEpoch(UseEpoch { epoch, digest: Some(digest), fulfils })).await?;
+    reseal(manager).await
+}
+
+/// Seals everything under the key in use, which may be another leader's by now.
+async fn reseal(manager: &Manager) -> Result<(), RotationError> {
+    loop {
+        let (view, ring) = (manager.read().await?, manager.keys().ring());
+        let epoch = view.state.epoch();
+        if !ring.has(view.state.key_in_use()) {
+            return Err(RotationError::KeyGone { epoch: epoch.0 });
+        }
+        let batch = next_batch(&view.state, &ring, epoch)?;
+        if batch.is_empty() {
+            manager.act(Action::DropEpochsBefore(epoch)).await?;
+            return Ok(());
+        }
+        manager.act(Action::Reseal(batch)).await?;
+    }
+}
+
+/// The next values to be sealed anew, up to a bound.
+fn next_batch(
+    state: &State,
+    ring: &Keyring,
+    newest: Epoch,
+) -> Result<Vec<Resealed>, RotationError> {
+    let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
+    let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
+    let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
+    for (what, context, sealed) in cluster.own().filter(|(.., sealed)| sealed.epoch < newest) {
+        batch.add(what, &context, sealed)?;
+    }
+    for class in [Class::Secret, Class::Config] {
+        let all = state.of_class(class).iter();
+        let all = all.flat_map(|object| object.versions.iter().map(move |one| (object.id, one)));
+        for (object, version) in all.filter(|(_, version)| version.sealed.epoch < newest) {
+            if batch.bytes >= RESEAL_BATCH_BYTES {
+                return Ok(batch.values);
+            }
+            let (kind, version_number) = (Kind::of_values(class), version.number);
+            let context =
+                SealContext { cluster: cluster.id, kind, object, version: version_number };
+            let what = SealedAt::Version(class, object, version_number);
+            batch.add(what, &context, &version.sealed)?;
+        }
+    }
+    Ok(batch.values)
+}
+
+struct Batch<'a> {
+    ring: &'a Keyring,
+    newest: DataKey<'a>,
+    values: Vec<Resealed>,
+    bytes: usize,
+}
+
+impl Batch<'_> {
+    fn add(
+        &mut self,
+        what: SealedAt,
+        context: &SealContext,
+        old: &Sealed,
+    ) -> Result<(), RotationError> {
+        let epoch = old.epoch.0;
+        let key = self.ring.key(old.epoch).ok_or(RotationError::KeyGone { epoch })?;
+        let value =
+            open(key, context, old).map_err(|source| RotationError::Value { epoch, source })?;
+        let sealed = seal(self.newest, context, entropy::random(), &value);
+        self.bytes += sealed.text.len();
+        self.values.push(Resealed { what, sealed });
+        Ok(())
+    }
+}

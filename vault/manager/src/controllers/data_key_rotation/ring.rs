@@ -1,0 +1,39 @@
+//! Repairs a keyring that holds the wrong key for an epoch.
+//!
+//! The leader sends its keys ahead of the entries that need them, so this is only needed if two
+//! leaders generated different keys with the same number.
+
+use std::time::Duration;
+
+use coffer_core::limits::FORWARD_MS_MAX;
+use coffer_core::seal::{Epoch, KeyDigest};
+use coffer_storage::keys::KeyChangeError;
+use tokio::time::timeout;
+
+use crate::client;
+use crate::manager::Manager;
+
+/// A failure to get a data key from another manager.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RingError {
+    #[error("no reachable manager has the data key that this one lacks")]
+    NotFound,
+    #[error(transparent)]
+    Keys(#[from] KeyChangeError),
+}
+
+/// Fetches a key from the first peer that has it.
+pub(super) async fn fetch(
+    manager: &Manager,
+    meant: (Epoch, Option<KeyDigest>),
+) -> Result<(), RingError> {
+    for peer in manager.peers() {
+        let call = client::peers::keyring(manager.dialer(), peer.id.as_str());
+        if let Ok(Ok(keys)) = timeout(Duration::from_millis(FORWARD_MS_MAX), call).await
+            && manager.keys().take_meant(&keys, meant)?
+        {
+            return Ok(());
+        }
+    }
+    Err(RingError::NotFound)
+}

@@ -1,0 +1,52 @@
+//! On the leader: other join tokens, once whoever knew those before has no data key that opens them. The other pending actions are
+//! data keys: `super::data_key_rotation`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::node::Role;
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::state::State;
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::{AdmitError, Manager, RequestContext};
+
+/// Changes tokens that somebody knew who went.
+pub struct JoinTokenRotation;
+
+impl Controller for JoinTokenRotation {
+    const NAME: &'static str = "join-token-rotation";
+    const RETRY: Duration = Duration::from_millis(200);
+    type Watched = PendingActions;
+    type Error = AdmitError;
+
+    fn watched(&self, state: &State) -> PendingActions {
+        state.pending_actions()
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, AdmitError> {
+        if leads && view.state.pending_actions().is_token_due() {
+            change_tokens(manager).await?;
+            tracing::info!("a manager was removed or demoted: the join tokens were rotated");
+        }
+        Ok(Next::Change)
+    }
+
+    fn tell(error: &str) {
+        tracing::warn!(error, "the join tokens could not be rotated yet");
+    }
+}
+
+/// The managers' comes last: with it the action is done.
+async fn change_tokens(manager: &Manager) -> Result<(), AdmitError> {
+    for role in [Role::Worker, Role::Manager] {
+        manager.rotate_token(RequestContext::default(), role).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,122 @@
+//! Keeps this manager's record up to date with its address, version and machine. Raft does not
+//! depend on the record: peers learn a new address from this manager's probes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::{Action, ManagerPlace};
+use coffer_core::feature::{IMAGES, Level};
+use coffer_core::node::Machine;
+use coffer_core::time::Timestamp;
+use coffer_os::address;
+use coffer_raft::ProposeError;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::manager::{CallError, Manager};
+
+/// Between two tries to tell the others.
+const AGAIN: Duration = Duration::from_millis(500);
+/// How many probes may fail to confirm a new address before the log reports it.
+const PROBES: usize = 3;
+
+/// Tells the others after a start what changed about this manager: another address, if the place names one, a newer
+/// program, another host name. Later, whether its Docker Engine answers.
+pub async fn announce(
+    manager: Arc<Manager>,
+    mut place: ManagerPlace,
+    mut silence: watch::Receiver<Option<Timestamp>>,
+) {
+    let mut warned = false;
+    let (id, given, machine) = (manager.node_id(), place.addr.clone(), place.machine.take());
+    loop {
+        let (known, level) = match manager.read().await {
+            Ok(view) => (view.state.node(id).cloned(), view.state.level()),
+            Err(CallError::Propose(ProposeError::Stopped)) => return,
+            Err(_) => {
+                sleep(AGAIN).await;
+                continue;
+            }
+        };
+        let Some(node) = known else { return };
+        if !given.is_empty() && given != node.addr && !is_reachable(&manager, &given).await {
+            if !std::mem::replace(&mut warned, true) {
+                warn_of_wrong_address(&manager, &given);
+            }
+            sleep(AGAIN).await;
+            continue;
+        }
+        let engine_silent_since = *silence.borrow_and_update();
+        place.machine = machine
+            .clone()
+            .filter(|_| level >= IMAGES)
+            .map(|machine| Machine { engine_silent_since, ..machine }.at_level(level));
+        place.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
+        let is_known = place.is_known_of(&node)
+            || manager.act(Action::PlaceManager(id, place.clone())).await.is_ok();
+        if !is_known {
+            sleep(AGAIN).await;
+        } else if !has_more_to_say(&manager, level, &mut silence).await {
+            return;
+        }
+    }
+}
+
+/// Returns when there is something new to say of this manager's machine, or never will be.
+async fn has_more_to_say(
+    manager: &Manager,
+    level: Level,
+    silence: &mut watch::Receiver<Option<Timestamp>>,
+) -> bool {
+    let (mut views, mut leads) = (manager.consensus().views(), manager.consensus().leads());
+    let can_rise = level < Level::known();
+    let has_engine = silence.has_changed().is_ok();
+    if !can_rise && !has_engine {
+        return false;
+    }
+    tokio::select! {
+        // What the machine is, it says as far as every manager understands it.
+        risen = views.wait_for(|view| view.state.level() > level), if can_rise => risen.is_ok(),
+        changed = silence.changed(), if has_engine => changed.is_ok(),
+        // Nothing is waited for but the end.
+        _ = leads.wait_for(|_| false) => false,
+    }
+}
+
+/// Whether a peer has seen this manager's key at an address. A lone manager is trusted about it.
+async fn is_reachable(manager: &Manager, addr: &str) -> bool {
+    // Peers verify an address in the background, and report it in their next reply.
+    for _ in 0..PROBES {
+        manager.probe_peers().await;
+        if manager.peers().is_empty() || manager.probes().is_dialed_at(manager.node_id(), addr) {
+            return true;
+        }
+        sleep(AGAIN).await;
+    }
+    false
+}
+
+fn warn_of_wrong_address(manager: &Manager, addr: &str) {
+    let own = manager.node_id();
+    match manager.consensus().with_state(|state| state.manager_at(own, addr)) {
+        Some(other) => tracing::warn!(
+            "{addr} is the address of manager {other}. Give each manager its own --advertise-addr"
+        ),
+        None => tracing::warn!(
+            "the other managers cannot reach this one at {addr}. Check --advertise-addr, and that the port is open to them"
+        ),
+    }
+}
+
+/// Warns if others call this manager at an address that no interface here has.
+pub fn warn_of_a_place_elsewhere(manager: &Manager) {
+    let view = manager.consensus().view();
+    let addr = view.state.node(manager.node_id()).and_then(|own| own.addr.parse().ok());
+    if let Some(addr) = addr.filter(|addr: &SocketAddr| !address::is_here(addr.ip())) {
+        tracing::warn!(
+            %addr,
+            "the other managers know this one by an address that this machine does not have. If it moved, start it with --advertise-addr"
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Replaces this manager's peer key after each renewal of its certificate.
+//!
+//! The new key is written to disk, then announced, then used once the leader confirms that every
+//! voter has flushed it, and only then is the old key dropped. Each step can be repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::Action;
+use coffer_core::seat::{Seat, SeatChange};
+use coffer_core::state::State;
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::peer_key::PeerKeyError;
+use crate::manager::{CallError, Manager};
+
+#[derive(Debug, thiserror::Error)]
+pub enum RotationError {
+    #[error(transparent)]
+    Key(#[from] PeerKeyError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+/// Runs on every manager.
+pub struct PeerKeyRotation;
+
+impl Controller for PeerKeyRotation {
+    const NAME: &'static str = "peer-key-rotation";
+    const RETRY: Duration = Duration::from_millis(200);
+    type Watched = u64;
+    type Error = RotationError;
+
+    fn watched(&self, state: &State) -> u64 {
+        state.workload_index()
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        _leads: bool,
+    ) -> Result<Next, RotationError> {
+        if !own_seat(manager, &view.state).is_changing_key() {
+            return Ok(Next::Change);
+        }
+        // A manager that replays its log passes through key changes that finished long ago.
+        let seat = own_seat(manager, &manager.read().await?.state);
+        let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
+        let own = manager.membership();
+        manager.act(Action::ChangeSeat(own.node, own.raft_id, change)).await?;
+        Ok(Next::Change)
+    }
+}
+
+fn own_seat(manager: &Manager, state: &State) -> Seat {
+    let own = manager.membership();
+    let node = state.node(own.node).filter(|node| node.raft_id == Some(own.raft_id));
+    node.map(|node| node.seat).unwrap_or_default()
+}
+
+/// Does this manager's part of the next step, and returns the change that records it.
+async fn advance(manager: &Arc<Manager>, seat: Seat) -> Result<Option<SeatChange>, PeerKeyError> {
+    if !seat.is_changing_key() {
+        return Ok(None);
+    }
+    let (current, next) = manager.peer_keys(false).await?;
+    if let Some(announced) = seat.next_key.filter(|key| *key == current || Some(*key) == next) {
+        if !seat.is_next_key_known {
+            return Ok(None);
+        }
+        manager.use_peer_key(announced).await?;
+        tracing::info!("this manager has a new peer key");
+        return Ok(Some(SeatChange::UseKey(announced)));
+    }
+    let (current, next) = manager.peer_keys(true).await?;
+    Ok(next.map(|next| SeatChange::AddKey { current, next }))
+}

@@ -1,0 +1,128 @@
+//! Probes this manager's peers when it starts, while it has no leader, and while it is being
+//! demoted. That is how it learns of removals and new addresses that it missed, including its own
+//! removal. The leader also probes silent learners, which may have missed its new address and key.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
+use coffer_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
+use coffer_core::seat::Demotion;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::manager::Manager;
+
+/// The pause between checks, and between probes while this manager's removal is imminent.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The pause between probes while there is no leader.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+
+/// Runs until consensus stops, or until this manager's removal is certain. Returns `true` in the
+/// second case.
+pub async fn until_removed(manager: &Manager) -> bool {
+    let mut leads = manager.consensus().leads();
+    tokio::select! {
+        () = Box::pin(watch(manager)) => true,
+        never = Box::pin(call_silent_learners(manager)) => match never {},
+        _ = leads.wait_for(|_| false) => false,
+    }
+}
+
+async fn call_silent_learners(manager: &Manager) -> Infallible {
+    loop {
+        sleep(PROBE_EVERY).await;
+        let standing = manager.consensus().standing();
+        let learners = standing.members.iter().filter(|one| standing.is_leader && !one.is_voter);
+        let silent = learners.filter(|one| one.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
+        let addresses = silent.filter_map(|one| manager.dialer().address_of(&one.node_id));
+        manager.probe_all(addresses.collect::<Vec<_>>(), PROBE_TIMEOUT).await;
+    }
+}
+
+async fn watch(manager: &Manager) {
+    if !manager.dialer().is_raft_started() {
+        // A manager that was removed while this one was offline still has a key that is accepted
+        // here. Silence never blocks, though: a majority must be able to serve.
+        timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
+        manager.dialer().start_raft();
+    }
+    let (mut probe_at, mut logged) = (Instant::now(), None);
+    loop {
+        let has_leader = manager.consensus().standing().leader.is_some();
+        if has_leader {
+            logged = None;
+        }
+        if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
+        {
+            let replies = manager.probe_peers().await;
+            if is_removed(manager, &replies) {
+                return;
+            }
+            probe_at = Instant::now() + PROBE_EVERY;
+            let problem = problem(manager, &replies).filter(|_| !has_leader);
+            if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
+                tracing::warn!("{text}");
+            }
+            logged = problem;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+async fn hear_from_all_peers(manager: &Manager) {
+    let (mut peers, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    loop {
+        let rest = &manager.peer_addresses() - &addresses;
+        for reply in manager.probe_all(rest, PROBE_TIMEOUT).await {
+            peers.extend(reply.peer);
+            addresses.insert(reply.addr);
+        }
+        // Also from those reported as removed, or a liar could end the wait by accusing everyone.
+        if manager.peers().iter().all(|peer| peers.contains(&peer.raft_id)) {
+            return;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+fn demotion(manager: &Manager) -> Option<Demotion> {
+    let own = manager.node_id();
+    manager.consensus().with_state(|state| state.node(own)?.seat.demotion)
+}
+
+fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
+    let (own, members) = (manager.membership().raft_id, manager.consensus().standing().members);
+    let keeps_vote = members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_going);
+    let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
+    is_removal_certain(
+        &manager.credible(replies.to_vec()),
+        !keeps_vote || demotion(manager).is_some(),
+        other_voters,
+    )
+}
+
+/// Describes why this manager has no leader, if the probes explain it.
+fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
+    match manager.exclusion() {
+        Some(Exclusion::Superseded(addr)) => Some(format!(
+            "this cluster was recovered without this manager, according to {addr}: see coffer status"
+        )),
+        Some(Exclusion::Removed(addr)) => Some(format!(
+            "this manager was removed from the cluster, according to {addr}: see coffer status"
+        )),
+        None if replies.is_empty() && !manager.peers().is_empty() => {
+            Some(no_answer(manager.consensus().standing().is_voter(manager.membership().raft_id)))
+        }
+        None => None,
+    }
+}
+
+/// Only a manager without a vote is told to leave: a voter's disk may be needed for a majority.
+fn no_answer(is_voter: bool) -> String {
+    let mut text = "no other manager answers. Start them. If they have moved, start this one with --manager-addr IP:PORT of one of them".to_owned();
+    if !is_voter {
+        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run here: coffer swarm leave --force, and join again");
+    }
+    text
+}

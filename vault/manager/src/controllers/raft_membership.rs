@@ -1,0 +1,274 @@
+//! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
+//! records which managers are down. `coffer_core::roster` decides the steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::Action;
+use coffer_core::limits::MANAGER_SILENT_MS;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{Node, NodeStatus};
+use coffer_core::roster::{MembershipStep, Recorded, Roster};
+use coffer_core::seat::SeatChange;
+use coffer_core::state::State;
+use coffer_raft::{MemberChange, MemberChangeError, Standing, View};
+use tokio::time::Instant;
+
+use super::{Controller, Next};
+use crate::manager::roster::roster;
+use crate::manager::{CallError, Manager};
+
+/// The pause between checks while nothing is pending.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The pause while a change is pending, or after a failure.
+const CHECK_SOON: Duration = Duration::from_millis(50);
+/// How long a new learner may take to answer for the first time before it counts as down.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub enum StepError {
+    #[error(transparent)]
+    Change(#[from] MemberChangeError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("the new manager {name} does not answer at {addr}")]
+    Unreachable { name: String, addr: String },
+}
+
+/// The controller of promotions, demotions and the members' keys and addresses.
+#[derive(Default)]
+pub struct RaftMembership {
+    /// When each learner was first seen.
+    learners: BTreeMap<u64, Instant>,
+}
+
+impl Controller for RaftMembership {
+    const NAME: &'static str = "raft-membership";
+    const RETRY: Duration = Duration::from_millis(100);
+    type Watched = u64;
+    type Error = StepError;
+
+    fn watched(&self, state: &State) -> u64 {
+        state.workload_index()
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        _leads: bool,
+    ) -> Result<Next, StepError> {
+        let standing = manager.consensus().standing();
+        if !standing.is_leader || view.state.cluster().is_none() {
+            return Ok(Next::Within(CHECK_EVERY));
+        }
+        self.report(manager, &view.state, &standing).await;
+        let known = roster(&standing, &view.state);
+        if !known.steps().is_empty() && take_a_step(manager).await? {
+            return Ok(Next::Now);
+        }
+        let is_pending =
+            |one: &Recorded| known.role_obstacle(one).is_some() || one.seat.next_key.is_some();
+        let is_busy = known.records.iter().any(is_pending);
+        Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
+    }
+}
+
+/// Takes the first step that succeeds, and returns whether there was one.
+async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
+    let consensus = manager.consensus();
+    // In this order: the membership must be at least as new as the records.
+    let view = manager.read().await?;
+    let standing = consensus.standing();
+    if !standing.is_leader || !standing.is_membership_committed {
+        return Ok(false);
+    }
+    let take = |roster, step| async move { take(manager, &roster, step).await };
+    try_steps(roster(&standing, &view.state), || consensus.heartbeat_round(), take).await
+}
+
+/// Tries the roster's steps in order until one succeeds.
+async fn try_steps<Round, Taken>(
+    mut roster: Roster,
+    heartbeat_round: impl Fn() -> Round,
+    take: impl Fn(Roster, MembershipStep) -> Taken,
+) -> Result<bool, StepError>
+where
+    Round: Future<Output = BTreeSet<u64>>,
+    Taken: Future<Output = Result<(), StepError>>,
+{
+    let mut result = Ok(false);
+    for step in roster.steps() {
+        if changes_voters(&step) {
+            // Nothing may wait between this round and the step. Reading the roster or a failed step
+            // can take seconds, and a voter that has died since would leave the new set without a
+            // majority.
+            let responsive = heartbeat_round().await;
+            for member in &mut roster.members {
+                member.is_responsive = responsive.contains(&member.raft_id);
+            }
+            if !roster.steps().contains(&step) {
+                continue;
+            }
+        }
+        result = take(roster.clone(), step).await.map(|()| true);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// Whether a step needs to know which managers answer right now.
+fn changes_voters(step: &MembershipStep) -> bool {
+    matches!(
+        step,
+        MembershipStep::SetVoters(_)
+            | MembershipStep::HandOver
+            | MembershipStep::ChangeSeat(_, _, SeatChange::StartDemotion)
+    )
+}
+
+async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Result<(), StepError> {
+    let listed = |one: Recorded| ListedManager {
+        id: one.id,
+        raft_id: one.raft_id,
+        addr: one.addr,
+        keys: one.seat.keys(),
+    };
+    let change = match step {
+        MembershipStep::SetVoters(voters) => {
+            tracing::info!(?voters, "changing the voters");
+            MemberChange::SetVoters(voters)
+        }
+        MembershipStep::AddLearner(one) => {
+            // Once a node has answered with its key, its files are in place and it will not ask to
+            // be admitted again. Before that, it may come back with another key and an empty disk.
+            let addr = manager.dialer().verified_address(one.raft_id);
+            let addr = addr.unwrap_or_else(|| one.addr.clone());
+            if manager.key_at(&addr).await != one.seat.peer_key {
+                return Err(StepError::Unreachable { name: one.name, addr });
+            }
+            tracing::info!(node = %one.id, addr, "adding a manager without a vote");
+            MemberChange::SetMember(listed(one))
+        }
+        MembershipStep::UpdateMember(one) => MemberChange::SetMember(listed(one)),
+        MembershipStep::RemoveLearner(raft_id) => MemberChange::RemoveLearner(raft_id),
+        MembershipStep::HandOver => {
+            let is_done = manager.consensus().hand_over().await;
+            return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
+        }
+        MembershipStep::ChangeSeat(id, raft_id, change) => {
+            let mut members = roster.members.iter();
+            let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
+            if change == SeatChange::StartDemotion && is_silent {
+                // It gets no heartbeats after this, and `node rm` needs to know that it is down.
+                manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)])).await?;
+            }
+            manager.act(Action::ChangeSeat(id, raft_id, change)).await?;
+            return Ok(());
+        }
+    };
+    Ok(manager.consensus().change_members(roster.membership_index, change).await?)
+}
+
+impl RaftMembership {
+    /// Records which members answer. Sessions tell the same of all other nodes.
+    async fn report(&mut self, manager: &Manager, state: &State, standing: &Standing) {
+        let learners = standing.members.iter().filter(|member| !member.is_voter);
+        let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
+        self.learners = learners.map(|member| (member.raft_id, since(member.raft_id))).collect();
+        let changed = state.managers().filter_map(|node| {
+            let status = self.status(node, manager, standing)?;
+            (status != node.status).then_some((node.id, status))
+        });
+        let changed: Vec<_> = changed.collect();
+        if !changed.is_empty()
+            && let Err(error) = manager.act(Action::ReportNodes(changed)).await
+        {
+            tracing::debug!(%error, "cannot record which managers are down");
+        }
+    }
+
+    fn status(&self, node: &Node, manager: &Manager, standing: &Standing) -> Option<NodeStatus> {
+        let member = standing.of_node(node.id.as_str())?;
+        let since = self.learners.get(&member.raft_id);
+        if member.matched.is_none() && since.is_some_and(|at| at.elapsed() < FIRST_ANSWER_MAX) {
+            return None;
+        }
+        let silent = member.silent_millis.unwrap_or_default();
+        if node.id != manager.node_id() && silent >= MANAGER_SILENT_MS {
+            return Some(NodeStatus::Down);
+        }
+        // A new leader has heard from no one yet. A manager that is leaving reports itself down.
+        (member.matched.is_some() && node.seat.demotion.is_none()).then_some(NodeStatus::Ready)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+    use std::future::ready;
+
+    use coffer_core::id::NodeId;
+    use coffer_core::node::KeyPin;
+    use coffer_core::roster::Member;
+    use coffer_core::seat::{Demotion, Seat};
+
+    use super::*;
+
+    /// Voters numbered from 1 that all answered recently. The first one leads.
+    fn voters(count: u8, demoted: &[u8]) -> Roster {
+        let record = |n: u8| Recorded {
+            raft_id: n.into(),
+            id: NodeId::from_entropy([n; 17]),
+            name: format!("m{n}"),
+            addr: format!("a{n}"),
+            seat: Seat {
+                demotion: demoted.contains(&n).then_some(Demotion::Started),
+                ..Seat::with_key(KeyPin([n; 32]))
+            },
+        };
+        let records: Vec<_> = (1..=count).map(record).collect();
+        let member = |record: &Recorded| Member {
+            raft_id: record.raft_id,
+            addr: record.addr.clone(),
+            keys: record.seat.keys(),
+            is_voter: true,
+            is_responsive: true,
+            matched: Some(0),
+        };
+        let members = records.iter().map(member).collect();
+        Roster { leader: 1, members, records, ..Roster::default() }
+    }
+
+    /// Returns the steps that are tried if each one fails, and one voter is dead from the start or
+    /// dies during the first attempt.
+    async fn attempts(roster: Roster, victim: u64, is_dead: bool) -> Vec<MembershipStep> {
+        let all: BTreeSet<_> = roster.members.iter().map(|one| one.raft_id).collect();
+        let (is_dead, tried) = (Cell::new(is_dead), RefCell::new(Vec::new()));
+        let is_alive = |id: &u64| *id != victim || !is_dead.get();
+        let round = || ready(all.iter().copied().filter(is_alive).collect());
+        let take = |_, step| {
+            is_dead.set(true);
+            tried.borrow_mut().push(step);
+            ready(Err(MemberChangeError::NoSuccessor.into()))
+        };
+        try_steps(roster, round, take).await.ok();
+        tried.into_inner()
+    }
+
+    #[tokio::test]
+    async fn a_live_voter_stays_if_another_died_while_the_roster_was_read() {
+        let removal = MembershipStep::SetVoters([1, 2].into());
+        assert_eq!(attempts(voters(3, &[3]), 2, false).await, [removal]);
+        assert_eq!(attempts(voters(3, &[3]), 2, true).await, []);
+    }
+
+    #[tokio::test]
+    async fn a_live_voter_stays_if_another_died_during_an_earlier_step() {
+        let first = MembershipStep::SetVoters([1, 3].into());
+        assert_eq!(attempts(voters(3, &[2, 3]), 2, false).await, [first]);
+    }
+}

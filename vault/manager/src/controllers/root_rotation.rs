@@ -1,0 +1,159 @@
+//! Whom this manager trusts, and on the leader, the rotation of the root.
+//!
+//! The state says what every node is to trust and whether it is to take a new certificate. A manager follows it by
+//! itself; whoever leads looks at what the nodes have, and proposes the next step. Each step does nothing if another
+//! one came first, so that a new leader goes on from what the state says.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::{Action, Refusal};
+use coffer_core::root::{Step, Told};
+use coffer_core::state::State;
+use coffer_os::clock;
+use coffer_os::throttle::Throttle;
+use coffer_pki::identity::verify_chain;
+use coffer_pki::pem::pem_to_der;
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rotation::Step as RotationStep;
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::own_certificate::{self, RenewError};
+use crate::manager::{CallError, Manager};
+
+/// After a failure, and between two looks at the nodes while a rotation goes on.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// Why trust did not follow yet.
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Renew(#[from] RenewError),
+}
+
+/// Follows the cluster's roots, and on the leader drives their rotation.
+pub struct RootRotation;
+
+impl Controller for RootRotation {
+    const NAME: &'static str = "root-rotation";
+    const RETRY: Duration = LOOK_EVERY;
+    type Watched = u64;
+    type Error = FollowError;
+
+    fn watched(&self, state: &State) -> u64 {
+        state.workload_index()
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, FollowError> {
+        let look = Throttle::begin();
+        deny_old_roots(manager, &view.state);
+        let is_quiet = is_quiet(manager, &view.state);
+        let rest = look.end();
+        if is_quiet {
+            rest.take().await;
+            // A renewal that was begun before may have brought the roots of before.
+            return Ok(Next::Within(Duration::from_secs(5)));
+        }
+        // A manager that replays its log passes through roots that were given up long ago.
+        let followed = follow(manager, &manager.read().await?.state).await;
+        let driven = if leads { drive(manager).await } else { Ok(()) };
+        followed.and(driven)?;
+        Ok(Next::After(LOOK_EVERY))
+    }
+
+    fn tell(error: &str) {
+        tracing::warn!(error, "the rotation of the root waits; it goes on by itself");
+    }
+}
+
+/// Rejects roots that were given up, in every handshake from now on.
+fn deny_old_roots(manager: &Manager, state: &State) {
+    let denied = state.cluster().into_iter().flat_map(|cluster| &cluster.roots.denied);
+    manager.tls().deny_roots(denied.map(|pin| KeyDigest::from_bytes(pin.0)).collect());
+}
+
+/// Whether nothing is to be done here.
+fn is_quiet(manager: &Manager, state: &State) -> bool {
+    let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
+    let told = state.told(manager.node_id());
+    let is_done = |told: Told| {
+        let is_trusted = told.ack.is_none() && told.bundle == *manager.tls().roots();
+        is_trusted && !told.is_to_renew && !has_lost_certificate(manager, state)
+    };
+    !rotates && told.is_none_or(is_done)
+}
+
+/// Whether this manager's certificate is no longer valid, and its record has a different one. That
+/// happens if it stopped before it had saved a new key, and the old root was retired since.
+fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
+    let chain = manager.tls().chain();
+    let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
+    let is_rejected = |der: Vec<Vec<u8>>| {
+        let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
+        verify_chain(&der, &manager.tls().roots(), clock::now().secs()).is_err()
+    };
+    !is_recorded && pem_to_der(&chain).is_ok_and(is_rejected)
+}
+
+/// Trusts what it is told to, says so once that is on the disk, and takes a new certificate if it is to.
+async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError> {
+    let id = manager.node_id();
+    let Some(told) = state.told(id) else { return Ok(()) };
+    if told.bundle != *manager.tls().roots() {
+        own_certificate::retrust(manager, told.bundle).await?;
+        tracing::info!("this manager's trusted roots changed");
+    }
+    if let Some(ack) = told.ack {
+        step(manager, Step::Acknowledge(id, ack)).await?;
+    }
+    if told.is_to_renew || has_lost_certificate(manager, state) {
+        own_certificate::renew(manager).await?;
+        tracing::info!("this manager has a new certificate, as requested");
+    }
+    Ok(())
+}
+
+/// One step. That another one came first is no failure.
+async fn step(manager: &Manager, step: Step) -> Result<(), CallError> {
+    passed(manager.act(Action::Root(step)).await.map(drop))
+}
+
+fn passed(done: Result<(), CallError>) -> Result<(), CallError> {
+    match done {
+        Err(CallError::Refused(Refusal::Root(refusal))) => {
+            tracing::debug!("a step of the rotation of the root was passed over: {refusal}");
+            Ok(())
+        }
+        done => done,
+    }
+}
+
+/// What the leader does next.
+async fn drive(manager: &Manager) -> Result<(), FollowError> {
+    let view = manager.read().await?;
+    let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
+    let Some(rotation) = rotation.map(|change| change.rotation) else { return Ok(()) };
+    let outlook = view.state.root_outlook(Some(manager.node_id()), manager.now().secs());
+    let Some(outlook) = outlook else { return Ok(()) };
+    match outlook.step {
+        RotationStep::Wait => {}
+        RotationStep::Enter(phase) => {
+            tracing::info!(?phase, stale = outlook.stale.len(), "the root rotation continues");
+            step(manager, Step::Enter(rotation.id, phase)).await?;
+        }
+        RotationStep::Renew(nodes) => step(manager, Step::Ask(rotation.id, nodes)).await?,
+        RotationStep::Finish(finish) => {
+            passed(manager.finish_root((rotation.id, rotation.phase), finish).await)?;
+            tracing::info!(root = finish.signer.0, "the root rotation is complete");
+        }
+    }
+    Ok(())
+}

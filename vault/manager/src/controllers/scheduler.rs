@@ -1,0 +1,63 @@
+//! Runs the scheduler on the leader: waits for a change, decides, proposes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::command::Action;
+use coffer_core::id::TaskId;
+use coffer_core::schedule::{is_about_values, plan};
+use coffer_core::state::State;
+use coffer_os::throttle::Throttle;
+use coffer_os::{clock, entropy};
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::{CallError, Manager};
+
+/// Places tasks, and replaces those that end.
+#[derive(Default)]
+pub struct Scheduler {
+    steady: clock::Steady,
+    /// Whether a change of values alone may be one of tasks.
+    is_about_values: bool,
+}
+
+impl Controller for Scheduler {
+    const NAME: &'static str = "scheduler";
+    // So that a cluster without a leader is not asked in a tight loop.
+    const RETRY: Duration = Duration::from_millis(200);
+    type Watched = (u64, u64);
+    type Error = CallError;
+
+    fn watched(&self, state: &State) -> (u64, u64) {
+        (state.workload_index(), if self.is_about_values { state.delivery_index() } else { 0 })
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, CallError> {
+        if !leads {
+            return Ok(Next::Change);
+        }
+        let now = manager.now().max(self.steady.now(view.state.clock()));
+        let (plan, is_about_values, rest) = view
+            .on_other_thread(move |state| {
+                let look = Throttle::begin();
+                let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
+                (plan, is_about_values(state), look.end())
+            })
+            .await;
+        if !plan.changes.is_empty() {
+            manager.act(Action::ChangeTasks(plan.changes)).await?;
+            // Tasks that keep failing would otherwise keep a core busy.
+            rest.take().await;
+            return Ok(Next::Now);
+        }
+        self.is_about_values = is_about_values;
+        rest.take().await;
+        Ok(plan.wake_at.map_or(Next::Change, |at| Next::Within(clock::between(now, at))))
+    }
+}

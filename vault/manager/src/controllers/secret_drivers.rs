@@ -1,0 +1,191 @@
+//! Secrets whose values a plugin gives, by the protocol that Docker has for it. A manager asks when somebody says so, and the
+//! leader again and again where that is wanted; what comes is a version like any other. So nobody waits for a plugin but who
+//! makes or rotates a secret, and a plugin that fails takes nothing from any task.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use coffer_core::driver::{Driver, DriverName};
+use coffer_core::id::ObjectId;
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::seal::{Plaintext, ValueSizeError};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
+use coffer_http::unix::{Local, LocalError};
+use coffer_os::error_chain::chain;
+use coffer_raft::View;
+use hyper::Method;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{Controller, Next};
+use crate::manager::{CallError, Manager, NextVersion, Readers, RequestContext};
+
+/// What a plugin of this kind says that it is.
+const KIND: &str = "secretprovider";
+/// How often it is looked whose turn it is.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The same while no secret is to be asked for again.
+const LOOK_FOR_NEW_EVERY: Duration = Duration::from_secs(10);
+
+/// Why a plugin gave no value.
+#[derive(Debug, thiserror::Error)]
+pub enum PluginError {
+    #[error("plugin \"{0}\" not found: it serves {1}, on each manager")]
+    NotFound(DriverName, String),
+    #[error("plugin \"{0}\"")]
+    Call(DriverName, #[source] LocalError),
+    #[error("plugin \"{0}\" gives no secrets")]
+    Kind(DriverName),
+    #[error("plugin \"{0}\": {1}")]
+    Refused(DriverName, String),
+    #[error("plugin \"{0}\": the value is no base64")]
+    Garbled(DriverName),
+    #[error(
+        "plugin \"{0}\" gives each task a value of its own (DoNotReuse), and here all tasks read the same one"
+    )]
+    NotReusable(DriverName),
+    #[error(transparent)]
+    Size(#[from] ValueSizeError),
+}
+
+/// Asks a plugin for a secret's value.
+pub async fn fetch(
+    folder: &Path,
+    driver: &DriverName,
+    name: &SecretName,
+    labels: &Labels,
+) -> Result<Plaintext, PluginError> {
+    let socket = folder.join(format!("{driver}.sock"));
+    if !socket.exists() {
+        return Err(PluginError::NotFound(driver.clone(), socket.display().to_string()));
+    }
+    let plugin = Local::at(socket);
+    let failed = |error| PluginError::Call(driver.clone(), error);
+    let known = plugin.ask(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
+    let kinds = known["Implements"].as_array();
+    if !kinds.is_some_and(|kinds| kinds.iter().any(|kind| kind == KIND)) {
+        return Err(PluginError::Kind(driver.clone()));
+    }
+    let mut asked = json!({"SecretName": name.as_str()});
+    if !labels.as_map().is_empty() {
+        asked["SecretLabels"] = json!(labels.as_map());
+    }
+    let answer = plugin.ask(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
+    let answer = answer.map_err(failed)?;
+    // Buffers that this goes through are wiped when they are freed.
+    if let Some(error) = answer["Err"].as_str().filter(|error| !error.is_empty()) {
+        return Err(PluginError::Refused(driver.clone(), error.to_owned()));
+    }
+    if answer["DoNotReuse"] == true {
+        return Err(PluginError::NotReusable(driver.clone()));
+    }
+    let value = STANDARD.decode(answer["Value"].as_str().unwrap_or_default());
+    let value = Plaintext::new(value.map_err(|_| PluginError::Garbled(driver.clone()))?);
+    Ok(value.checked(Class::Secret)?)
+}
+
+/// On the leader: asks again for what is to be asked for again and again.
+pub struct SecretDrivers {
+    /// Where plugins have their sockets.
+    folder: PathBuf,
+    /// When each was asked for last, since this manager leads.
+    asked: BTreeMap<ObjectId, Instant>,
+}
+
+impl SecretDrivers {
+    pub fn at(folder: PathBuf) -> Self {
+        Self { folder, asked: BTreeMap::new() }
+    }
+}
+
+impl Controller for SecretDrivers {
+    const NAME: &'static str = "secret-drivers";
+    const RETRY: Duration = LOOK_EVERY;
+    type Watched = (u64, u64);
+    type Error = RefreshError;
+
+    fn watched(&self, state: &State) -> (u64, u64) {
+        (state.workload_index(), state.delivery_index())
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, RefreshError> {
+        let drivers = view.state.drivers();
+        let drivers = drivers.filter(|(_, driver)| driver.refresh_secs > 0);
+        let due: Vec<_> = drivers.map(|(id, driver)| (id, Arc::clone(driver))).collect();
+        self.asked.retain(|id, _| due.iter().any(|(due, _)| due == id));
+        if !leads {
+            self.asked.clear();
+        }
+        let mut failed = None;
+        for (id, driver) in due.iter().filter(|_| leads) {
+            let last = self.asked.entry(*id).or_insert_with(Instant::now);
+            if last.elapsed() < Duration::from_secs(driver.refresh_secs.into()) {
+                continue;
+            }
+            *last = Instant::now();
+            if let Err(error) = refresh(manager, &self.folder, *id, driver).await {
+                let text = chain(&error);
+                tracing::warn!(secret = %id, error = text, "a secret's driver failed: the secret keeps its value");
+                failed = Some(error);
+            }
+        }
+        match failed {
+            Some(error) => Err(error),
+            // A new secret alone is told to nobody who watches.
+            None if due.is_empty() => Ok(Next::Within(LOOK_FOR_NEW_EVERY)),
+            None => Ok(Next::Within(LOOK_EVERY)),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RefreshError {
+    #[error(transparent)]
+    Plugin(#[from] PluginError),
+    #[error(transparent)]
+    Value(#[from] crate::manager::ValueError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+/// Another value is the next version; the same one is none.
+async fn refresh(
+    manager: &Manager,
+    folder: &Path,
+    id: ObjectId,
+    driver: &Driver,
+) -> Result<(), RefreshError> {
+    let view = manager.consensus().view();
+    let Some(secret) = view.state.secrets().get(id).cloned() else { return Ok(()) };
+    drop(view);
+    if secret.canary > 0 {
+        // Some tasks try a version: another one would come to all of them, tried by nobody.
+        return Ok(());
+    }
+    let value = fetch(folder, &driver.name, &secret.name, &secret.labels).await?;
+    if let Some(current) = secret.current_version() {
+        let current = manager.open_version(Class::Secret, id, current)?;
+        if current.expose() == value.expose() {
+            return Ok(());
+        }
+    }
+    // Whoever changed it meanwhile goes first.
+    let expected = Some(secret.meta.version_index);
+    let next = NextVersion { reference: id.to_string(), value, expected };
+    manager
+        .rotate_secrets(RequestContext::default(), Class::Secret, vec![next], Readers::All, None)
+        .await?;
+    tracing::info!(secret = %id, driver = %driver.name, "a secret's driver gave a new value");
+    Ok(())
+}

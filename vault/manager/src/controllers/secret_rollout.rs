@@ -1,0 +1,73 @@
+//! On the leader: new versions that some tasks read first go to all tasks, or back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::canary::Decision;
+use coffer_core::command::Action;
+use coffer_core::rollout::{Watched, decide};
+use coffer_core::state::State;
+use coffer_core::versioned::Class;
+use coffer_os::clock;
+use coffer_os::throttle::Throttle;
+use coffer_raft::View;
+
+use super::{Controller, Next};
+use crate::manager::{CallError, Manager};
+
+/// How often it is looked how tasks do, while some of them try a version.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// Watches the tasks that try a version.
+#[derive(Default)]
+pub struct SecretRollout {
+    steady: clock::Steady,
+    watched: Watched,
+}
+
+impl Controller for SecretRollout {
+    const NAME: &'static str = "secret-rollout";
+    const RETRY: Duration = LOOK_EVERY;
+    type Watched = u64;
+    type Error = CallError;
+
+    fn watched(&self, state: &State) -> u64 {
+        state.delivery_index()
+    }
+
+    async fn step(
+        &mut self,
+        manager: &Arc<Manager>,
+        view: &View,
+        leads: bool,
+    ) -> Result<Next, CallError> {
+        let state = &view.state;
+        let all = [Class::Secret, Class::Config];
+        let is_out = all.into_iter().any(|class| state.canaries(class).next().is_some());
+        let now = manager.now().max(self.steady.now(state.clock()));
+        if is_out && leads {
+            let mut watched = std::mem::take(&mut self.watched);
+            let decided = view.on_other_thread(move |state| {
+                let look = Throttle::begin();
+                (decide(state, now, &mut watched), watched, look.end())
+            });
+            let (decisions, watched, rest) = decided.await;
+            self.watched = watched;
+            for decision in decisions {
+                take(manager, decision).await?;
+            }
+            rest.take().await;
+        }
+        Ok(if is_out { Next::Within(LOOK_EVERY) } else { Next::Change })
+    }
+}
+
+async fn take(manager: &Manager, decision: Decision) -> Result<(), CallError> {
+    let (class, failure) = (decision.class, decision.failure.clone());
+    manager.act(Action::EndCanary(Box::new(decision))).await?;
+    match failure {
+        None => tracing::info!(%class, "the canary passed: all tasks get the new versions"),
+        Some(failure) => tracing::warn!(%class, failure.service, "the canary failed: rolled back"),
+    }
+    Ok(())
+}

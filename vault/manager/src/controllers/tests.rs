@@ -1,0 +1,69 @@
+//! The driver, with a controller that fails as often as it is told to.
+
+use coffer_os::disk_space::Space;
+use coffer_storage::log;
+
+use super::*;
+use crate::manager::{Founding, Limits, init_cluster};
+
+/// Fails so often, and then goes well.
+struct Failing(u32);
+
+#[derive(Debug, thiserror::Error)]
+#[error("not yet")]
+struct NotYet;
+
+impl Controller for Failing {
+    const NAME: &'static str = "failing";
+    const RETRY: Duration = Duration::from_millis(1);
+    type Watched = u64;
+    type Error = NotYet;
+
+    fn watched(&self, state: &State) -> u64 {
+        state.workload_index()
+    }
+
+    async fn step(
+        &mut self,
+        _manager: &Arc<Manager>,
+        _view: &View,
+        _leads: bool,
+    ) -> Result<Next, NotYet> {
+        match self.0.checked_sub(1) {
+            Some(left) => self.0 = left,
+            None => return Ok(Next::Within(Duration::from_mins(1))),
+        }
+        Err(NotYet)
+    }
+}
+
+#[tokio::test]
+async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
+    let folder = coffer_testkit::folder();
+    let space = Space::watch(folder.path().to_owned()).unwrap();
+    let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
+    let limits = Limits {
+        memory_budget: 1 << 20,
+        prefix_share: 100,
+        space,
+        log,
+        meters: Arc::default(),
+        audit: coffer_audit::Settings::default(),
+    };
+    let founding =
+        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
+    let manager = Arc::new(init_cluster(folder.path(), founding, limits).await.unwrap());
+    let running = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
+    let status = || manager.controllers().all().remove("failing").unwrap_or_default();
+    let succeeded = async {
+        while status().succeeded_at.is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), succeeded).await.unwrap();
+    let now = status();
+    assert_eq!((now.failures, now.failed.unwrap().1.as_str()), (0, "not yet"));
+    assert!(now.next_at > now.succeeded_at, "it looks again in a minute");
+    manager.consensus().stop().await;
+    timeout(Duration::from_secs(30), running).await.expect("it ends").unwrap();
+}

@@ -1,0 +1,12 @@
+//! A manager: it turns checked requests into commands, and runs the loops that keep the cluster
+//! in its desired state.
+
+pub mod client;
+pub mod controllers;
+mod manager;
+pub mod recovery;
+pub mod status;
+#[cfg(test)]
+mod testing;
+
+pub use manager::*;

@@ -1,0 +1,594 @@
+//! A manager: this node's share of the cluster. Makes the cluster's files, opens them, and turns checked
+//! requests into commands.
+
+mod access;
+pub mod admission;
+pub mod audit;
+mod autolock;
+mod changed;
+pub mod client_certificates;
+pub mod clocks;
+pub mod controller_status;
+mod crl;
+pub mod disk_lock;
+mod external;
+mod files;
+mod growth;
+mod https;
+pub mod init;
+mod issuer_keys;
+mod logins;
+pub mod manager_poll;
+pub mod meters;
+pub mod node_sessions;
+pub mod own_certificate;
+pub mod peer_key;
+mod peer_probe;
+mod rate_limit;
+pub mod reports;
+mod roots;
+pub mod roster;
+mod secrets;
+mod services;
+pub mod stored_certificates;
+mod tokens;
+mod turns;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+pub use changed::Changed;
+use coffer_audit::{Audit, Audited, Settings};
+use coffer_core::access::Rights;
+use coffer_core::attribution::Note;
+use coffer_core::cluster::Cluster;
+use coffer_core::command::{Action, Actor, Command, Refusal};
+use coffer_core::feature::{self, LevelTooLow};
+use coffer_core::growth::NoRoom;
+use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::labels::LabelsError;
+use coffer_core::renewal::Renewals;
+use coffer_core::request::RequestId;
+use coffer_core::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, open_into};
+use coffer_core::service::{ChangeError, SpecError};
+use coffer_core::state::State;
+use coffer_core::template::TemplateError;
+use coffer_core::time::Timestamp;
+use coffer_core::unlock::UnlockKey;
+use coffer_core::versioned::{Class, Version};
+use coffer_core::volume::VolumeInUse;
+use coffer_memory::{GuardError, Guarded};
+use coffer_os::disk_space::{RESERVE_BYTES, Space};
+use coffer_os::state_dir::HomeError;
+use coffer_pki::rotation::Generation;
+use coffer_raft::{Consensus, Freshness, ProposeError, Start, StartError, View};
+use coffer_storage::diskkey::DiskKeyError;
+use coffer_storage::home;
+use coffer_storage::keyring::KeyringError;
+use coffer_storage::keys::{KeyChangeError, Keys};
+use coffer_storage::log::{self, LogError, LogKey, MarkFile};
+use coffer_storage::node::Membership;
+use coffer_storage::seal::FileError;
+use coffer_storage::watch::Patience;
+use coffer_tls::{Dialer, Tls, TlsError};
+use controller_status::Controllers;
+use disk_lock::Locking;
+use growth::UnderWay;
+use issuer_keys::IssuerKeys;
+use meters::Meters;
+use node_sessions::Sessions;
+use parking_lot::Mutex;
+use rate_limit::RateLimits;
+use reports::Reports;
+use turns::Turns;
+
+pub use access::{AccessError, Guess, ReadValue};
+pub use admission::{AdmitError, Applicant, IssueError};
+pub use autolock::{LockingError, UnlockKeys};
+pub use coffer_storage::diskkey::Locked;
+pub use crl::CrlRefused;
+pub use external::ExternalError;
+pub use files::Files;
+pub use https::HttpsError;
+pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
+pub use issuer_keys::FetchError;
+pub use logins::{JwtLoginError, SetIssuerError};
+pub use peer_key::PeerKeyError;
+pub use peer_probe::Probes;
+pub use rate_limit::Limited;
+pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
+pub use secrets::{NewSecret, NextVersion, Readers};
+pub use tokens::{Reenrolled, TokenRefused, TokenWanted};
+
+/// The folder of a cluster's files inside the state directory.
+pub const CLUSTER: &str = "cluster";
+pub(crate) const LOG: &str = "log";
+pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const AUDIT: &str = "audit";
+/// Which segment is the newest: of the log, and of the audit.
+pub(crate) const LOG_MARK: &str = "log.mark";
+pub(crate) const AUDIT_MARK: &str = "audit.mark";
+/// A value whose number was taken, or whose key was replaced meanwhile, is sealed again so often.
+const SEAL_TRIES: usize = 10;
+
+/// Why this manager does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum ManagerError {
+    #[error("cannot open {file}")]
+    Io {
+        file: &'static str,
+        #[source]
+        source: io::Error,
+    },
+    #[error(transparent)]
+    Home(#[from] HomeError),
+    #[error(transparent)]
+    DiskKey(#[from] DiskKeyError),
+    #[error(transparent)]
+    Keyring(#[from] KeyringError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("audit")]
+    Audit(#[source] LogError),
+    #[error("identity")]
+    Identity(#[source] TlsError),
+    #[error(transparent)]
+    Start(#[from] StartError),
+}
+
+/// Why a request has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    NoRoom(#[from] NoRoom),
+    #[error(
+        "the disk is nearly full: {free} bytes are free, {reserve} are kept in reserve. Reads go on; writes do again once there is room"
+    )]
+    DiskFull { free: u64, reserve: u64 },
+    #[error(transparent)]
+    Level(#[from] LevelTooLow),
+    #[error(transparent)]
+    Keys(#[from] KeyChangeError),
+    #[error(transparent)]
+    Labels(#[from] LabelsError),
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error(transparent)]
+    Service(#[from] ChangeError),
+    #[error(transparent)]
+    Spec(#[from] SpecError),
+    #[error(transparent)]
+    VolumeInUse(#[from] VolumeInUse),
+}
+
+/// Who asks, and whether the same request may come twice.
+#[derive(Clone, Debug, Default)]
+pub struct RequestContext {
+    /// The cluster itself has none, and may do everything.
+    pub actor: Option<Actor>,
+    pub request: Option<RequestId>,
+    pub audited: Option<Arc<Audited>>,
+}
+
+impl RequestContext {
+    /// Puts text of the caller's choosing into the audit record of this call, whether it is refused later or not.
+    pub fn note(&self, text: &str) {
+        self.audited.iter().for_each(|audited| *audited.note.lock() = Note::new(text));
+    }
+}
+
+/// How much a manager may take of its node.
+#[derive(Clone)]
+pub struct Limits {
+    /// Bytes that secrets, configs and services may take.
+    pub memory_budget: u64,
+    /// The percentage of that, and of all tasks, that the names of one prefix may take.
+    pub prefix_share: u8,
+    pub space: Space,
+    pub log: log::Options,
+    pub audit: Settings,
+    /// Where what happens is counted.
+    pub meters: Arc<Meters>,
+}
+
+/// A sealed value that cannot be handed out.
+#[derive(Debug, thiserror::Error)]
+pub enum ValueError {
+    #[error("epoch {epoch} is not in this node's keyring")]
+    Epoch { epoch: u32 },
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("no memory for the value")]
+    Memory(#[from] GuardError),
+}
+
+/// This node's share of the cluster.
+pub struct Manager {
+    membership: Membership,
+    keys: Arc<Keys>,
+    consensus: Consensus,
+    tls: Arc<Tls>,
+    dialer: Arc<Dialer>,
+    audit: Audit,
+    locking: Locking,
+    space: Space,
+    memory_budget: u64,
+    prefix_share: u8,
+    under_way: UnderWay,
+    turns: Turns,
+    meters: Arc<Meters>,
+    sessions: Sessions,
+    renewals: Mutex<Renewals>,
+    rate_limits: RateLimits,
+    issuer_keys: IssuerKeys,
+    reports: Reports,
+    probes: Probes,
+    controllers: Controllers,
+}
+
+impl Manager {
+    /// Opens the files of the cluster that this node belongs to; `None` if it belongs to none.
+    pub async fn open(state_dir: &Path, limits: Limits) -> Result<Option<Self>, ManagerError> {
+        Self::open_with(state_dir, None, limits).await
+    }
+
+    /// The same for a disk that may be locked. Nothing here waits for another manager.
+    pub async fn open_with(
+        state_dir: &Path,
+        unlock: Option<&UnlockKey>,
+        limits: Limits,
+    ) -> Result<Option<Self>, ManagerError> {
+        if !home::at(state_dir).contains(Path::new(CLUSTER)) {
+            return Ok(None);
+        }
+        let files = Files::read(&state_dir.join(CLUSTER), unlock)?;
+        let manager = Self::start(files, limits).await?;
+        if let Some(torn) = manager.consensus.torn_tail() {
+            tracing::warn!(
+                file = torn.file,
+                offset = torn.offset,
+                "the log's last batch was incomplete and never acknowledged: it was discarded"
+            );
+        }
+        Ok(Some(manager))
+    }
+
+    /// Starts on the cluster's folder with what was read from its files.
+    pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
+        let Files { folder, disk_key, keyring, membership, credentials, peer } = files;
+        let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
+        tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
+        let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
+        dialer.update(|peers| peers.set_joined(peer.joined));
+        let io = |file| move |source| ManagerError::Io { file, source };
+        let snapshot_folder = folder.folder(SNAPSHOTS).map_err(io(SNAPSHOTS))?;
+        let (disk_key, context) = (Arc::new(disk_key), membership.context());
+        let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
+        let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
+        let log_place = log::Place { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
+        let audit = audit::open(&folder, &log_key, limits.audit)?;
+        let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));
+        let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
+        let consensus = Consensus::start(Start {
+            cluster: membership.cluster,
+            raft_id: membership.raft_id,
+            recovery_epoch: membership.recovery_epoch,
+            dialer: Arc::clone(&dialer),
+            keys: Arc::clone(&keys),
+            log_key,
+            log_place,
+            log_options: limits.log,
+            snapshot_folder,
+            audit: audit.clone(),
+            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
+            patience: Patience::default(),
+            lost: Box::new(coffer_os::fail_stop::after_disk_lost),
+        })
+        .await?;
+        let Limits { memory_budget, prefix_share, space, meters, .. } = limits;
+        Ok(Self {
+            membership,
+            keys,
+            consensus,
+            tls,
+            dialer,
+            audit,
+            locking,
+            space,
+            memory_budget,
+            prefix_share,
+            under_way: UnderWay::default(),
+            turns: Turns::default(),
+            meters,
+            sessions: Sessions::default(),
+            renewals: Mutex::default(),
+            rate_limits: RateLimits::default(),
+            issuer_keys: IssuerKeys::default(),
+            reports: Reports::default(),
+            probes: Probes::new(peer.rollovers),
+            controllers: Controllers::default(),
+        })
+    }
+
+    /// This node's ID.
+    pub fn node_id(&self) -> NodeId {
+        self.membership.node
+    }
+
+    /// Room on the disk.
+    pub fn space(&self) -> &Space {
+        &self.space
+    }
+
+    /// Bytes that secrets, configs and services may take.
+    pub fn memory_budget(&self) -> u64 {
+        self.memory_budget
+    }
+
+    /// How its controllers do.
+    pub fn controllers(&self) -> &Controllers {
+        &self.controllers
+    }
+
+    /// What is counted.
+    pub fn meters(&self) -> &Meters {
+        &self.meters
+    }
+
+    /// Who this manager is.
+    pub fn membership(&self) -> Membership {
+        self.membership
+    }
+
+    /// TLS as this node speaks it.
+    pub fn tls(&self) -> &Arc<Tls> {
+        &self.tls
+    }
+
+    /// Sessions of nodes, while this manager leads.
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    /// What the other managers know.
+    pub fn reports(&self) -> &Reports {
+        &self.reports
+    }
+
+    /// Connections to other nodes.
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Consensus, for those that watch views.
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
+    }
+
+    /// The data keys.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// The audit.
+    pub fn audit(&self) -> &Audit {
+        &self.audit
+    }
+
+    /// The time now, as a command is stamped with it.
+    pub fn now(&self) -> Timestamp {
+        self.consensus.now()
+    }
+
+    /// A view that reflects everything acknowledged before this call.
+    pub async fn read(&self) -> Result<View, CallError> {
+        self.catch_up().await?;
+        Ok(self.consensus.view())
+    }
+
+    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    pub async fn catch_up(&self) -> Result<u64, CallError> {
+        let index = self.consensus.catch_up().await;
+        self.meters.read(&index);
+        Ok(index?)
+    }
+
+    /// A view as new as somebody needs it.
+    pub async fn read_as(&self, freshness: Freshness) -> Result<View, CallError> {
+        let read = self.consensus.read_as(freshness).await;
+        self.meters.read(&read);
+        Ok(read?)
+    }
+
+    /// Has something done by the daemon itself. A refusal is an error here.
+    pub async fn act(&self, action: Action) -> Result<Changed, CallError> {
+        self.act_for(RequestContext::default(), action).await
+    }
+
+    /// Has something done for somebody.
+    pub async fn act_for(
+        &self,
+        context: RequestContext,
+        action: Action,
+    ) -> Result<Changed, CallError> {
+        let acted = self.act_uncounted(context, action).await;
+        self.meters.acted(&acted);
+        acted
+    }
+
+    fn require_room(&self) -> Result<(), CallError> {
+        match self.space.short() {
+            Some(free) => Err(CallError::DiskFull { free, reserve: RESERVE_BYTES }),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a change would be taken now: there is room on the disk, and a leader.
+    pub async fn require_writable(&self) -> Result<(), CallError> {
+        self.require_room()?;
+        self.catch_up().await.map(drop)
+    }
+
+    async fn act_uncounted(
+        &self,
+        context: RequestContext,
+        action: Action,
+    ) -> Result<Changed, CallError> {
+        self.require_room()?;
+        // The level only rises: what a view allows stays allowed.
+        feature::permit(feature::since(&action), self.consensus.level())?;
+        self.judge(&context, &action).await?;
+        // Counted first, so that what waits for its turn is within the caller's share of memory.
+        let _counted = self.require_budget(context.actor.as_ref(), &action)?;
+        let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
+            Some(key) => {
+                let cost = self.consensus.with_state(|state| state.cost(&action));
+                let turn = self.turns.take(key, cost).await;
+                // Raft runs on another thread, and would write each command as it arrives.
+                tokio::task::yield_now().await;
+                Some(turn)
+            }
+            None => None,
+        };
+        let RequestContext { actor, request, audited } = context;
+        let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
+        let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
+        let command = Command { at: self.now(), request, actor, action };
+        // Boxed: it would be most of every future that changes something.
+        let proposed = Box::pin(self.consensus.propose(command)).await;
+        if let Some(turn) = turn {
+            turn.finish();
+        }
+        let (index, outcome) = proposed?;
+        if let Some(audited) = audited {
+            audited.is_logged.store(true, Ordering::Relaxed);
+        }
+        Changed::of(index, outcome)
+    }
+
+    /// What the author of a request may do in a state.
+    pub fn rights(&self, state: &State, context: &RequestContext) -> Rights {
+        state.rights(context.actor.as_ref(), self.now())
+    }
+
+    /// What somebody may do, as this manager knows it now.
+    pub fn rights_now(&self, actor: Option<&Actor>) -> Rights {
+        let now = self.now();
+        self.consensus.with_state(|state| state.rights(actor, now))
+    }
+
+    /// Refuses an action for which a right is missing, before anything has happened. It is judged again where it is applied.
+    pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
+        let judge = || {
+            let (actor, now) = (context.actor.as_ref(), self.now());
+            // A view, because no entry is applied while the state is locked, and this can take long.
+            let state = self.consensus.view().state;
+            state.judge(&state.rights(actor, now), action, now)
+        };
+        if context.actor.is_none() || judge().is_ok() {
+            return Ok(());
+        }
+        // The right may have been given a moment ago, on another manager.
+        Box::pin(self.catch_up()).await?;
+        Ok(judge()?)
+    }
+
+    /// The same, where the caller named the objects.
+    async fn change(
+        &self,
+        context: RequestContext,
+        objects: Vec<ObjectId>,
+        action: Action,
+    ) -> Result<Changed, CallError> {
+        let changed = self.act_for(context, action).await?;
+        Ok(Changed { objects, ..changed })
+    }
+
+    /// Asks for a rotation of the data key, unless one is under way. The leader does it.
+    pub async fn rotate_keys(&self, context: RequestContext) -> Result<(), CallError> {
+        let epoch = self.consensus.view().state.epoch();
+        self.act_for(context, Action::WantEpochAfter(epoch)).await?;
+        Ok(())
+    }
+
+    /// Opens one version of a secret or config into guarded memory. The version may come from an older
+    /// view: if its key was destroyed since, it is opened as it was sealed anew.
+    pub fn open_version(
+        &self,
+        class: Class,
+        id: ObjectId,
+        version: &Version,
+    ) -> Result<Guarded, ValueError> {
+        let context = self.seal_context(class, id, version.number);
+        let opened = self.open_guarded(&context, &version.sealed);
+        let Err(ValueError::Epoch { .. }) = opened else { return opened };
+        let view = self.consensus.view();
+        let object = view.state.of_class(class).get(id);
+        let now = object.and_then(|object| object.version(version.number));
+        now.map_or(opened, |now| self.open_guarded(&context, &now.sealed))
+    }
+
+    fn open_guarded(&self, context: &SealContext, sealed: &Sealed) -> Result<Guarded, ValueError> {
+        let epoch = sealed.epoch;
+        let ring = self.keys.ring();
+        let key = ring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
+        let mut opened = Ok(());
+        let value = Guarded::filled(sealed.value_len(), |bytes| {
+            opened = open_into(key, context, sealed, bytes);
+        })?;
+        opened?;
+        Ok(value)
+    }
+
+    /// Opens one of the cluster's own values; from an older view, too, as above.
+    pub fn open_own(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
+        let opened = self.open_own_as(cluster, kind);
+        let Err(ValueError::Epoch { .. }) = opened else { return opened };
+        let view = self.consensus.view();
+        view.state.cluster().map_or(opened, |now| self.open_own_as(now, kind))
+    }
+
+    fn open_own_as(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
+        let sealed = cluster.sealed(kind).ok_or(ValueError::Open(OpenError))?;
+        self.open_plain(&Cluster::seal_context(cluster.id, kind), sealed)
+    }
+
+    /// Opens the key of a root, while it is kept; from an older view, too, as above.
+    pub fn open_root(
+        &self,
+        cluster: &Cluster,
+        generation: Generation,
+    ) -> Result<Plaintext, ValueError> {
+        let open = |cluster: &Cluster| {
+            let root = cluster.root(generation).ok_or(ValueError::Open(OpenError))?;
+            let key = root.key.ok_or(ValueError::Open(OpenError))?;
+            self.open_plain(&Cluster::root_seal_context(cluster.id, generation), key)
+        };
+        let opened = open(cluster);
+        let Err(ValueError::Epoch { .. }) = opened else { return opened };
+        let view = self.consensus.view();
+        view.state.cluster().map_or(opened, |now| open(now))
+    }
+
+    fn open_plain(&self, context: &SealContext, sealed: &Sealed) -> Result<Plaintext, ValueError> {
+        let epoch = sealed.epoch;
+        let ring = self.keys.ring();
+        let key = ring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
+        Ok(open(key, context, sealed)?)
+    }
+
+    fn seal_context(&self, class: Class, object: ObjectId, version: u32) -> SealContext {
+        SealContext {
+            cluster: self.membership.cluster,
+            kind: Kind::of_values(class),
+            object,
+            version,
+        }
+    }
+}

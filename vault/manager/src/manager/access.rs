@@ -1,0 +1,206 @@
+//! People, as asked for: changes of the policy, the API root that they pin, and reads of values.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use coffer_core::access::{CodeDigest, Rights, Step};
+use coffer_core::cluster::{ApiRoot, Cluster};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::limits::PAGE_BYTES_MAX;
+use coffer_core::places::LimitKey;
+use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::versioned::{Class, VersionRef, Versioned};
+use coffer_memory::Guarded;
+use coffer_os::{clock, counted_as, entropy};
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::login::{IssueError, Issuing};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
+use coffer_pki::token::TokenSecret;
+
+use super::rate_limit::Limited;
+use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+
+/// So many values take about as much room in the audit as the rest of a record.
+const VALUES_PER_READ: usize = 8;
+
+/// Why a key, a certificate or a value for people cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+}
+
+/// One version of a secret that was read.
+pub struct ReadValue {
+    pub secret: Arc<Versioned>,
+    pub number: u32,
+    pub value: Guarded,
+}
+
+/// A comparison that counts as a wrong guess, unless it is forgiven.
+#[must_use]
+pub struct Guess<'a> {
+    manager: &'a Manager,
+    key: Option<LimitKey>,
+}
+
+impl Guess<'_> {
+    /// The value was the current one, or has become a version that the audit shows.
+    pub fn forgive(self) {
+        if let Some(key) = self.key {
+            self.manager.rate_limits.give_back(Limited::Guesses, key);
+        }
+    }
+}
+
+/// Whom a call is counted for: nobody, if it is root's or the cluster's own.
+pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
+    let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
+    let user = || LimitKey::User(counted_as(actor.uid));
+    Some(rights.identity().map_or_else(user, |one| LimitKey::Identity(one.id)))
+}
+
+impl Manager {
+    /// Gives values, once the log says so: as many of the first ones as fit one answer. Returns the entry's index, too.
+    pub async fn read_values(
+        &self,
+        context: RequestContext,
+        wanted: &[(String, VersionRef)],
+    ) -> Result<(Vec<ReadValue>, u64), AccessError> {
+        let view = self.read().await?;
+        let rights = self.rights(&view.state, &context);
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (reference, version) in wanted {
+            let secret = rights.find_value(&view.state, Class::Secret, reference);
+            let secret = secret.map_err(CallError::from)?;
+            let version = secret.resolve(version).ok_or_else(|| {
+                let (name, version) = (secret.name.clone(), version.clone());
+                CallError::from(Refusal::NoVersion { kind: Class::Secret.into(), name, version })
+            })?;
+            bytes += version.sealed.value_len();
+            if bytes > PAGE_BYTES_MAX / 2 && !found.is_empty() {
+                break;
+            }
+            found.push((secret, version));
+        }
+        let mut named = BTreeSet::new();
+        let versions = found.iter().map(|(secret, version)| (secret.id, version.number));
+        let versions: Vec<_> = versions.filter(|version| named.insert(*version)).collect();
+        if let Some(key) = limit_key(&context, &rights) {
+            // The limit protects the audit, so a long record counts as several.
+            (0..=versions.len() / VALUES_PER_READ)
+                .try_for_each(|_| self.count(Limited::Reads, key))?;
+        }
+        let index = self.act_for(context, Action::Read(versions)).await?.index;
+        let opened = found.into_iter().map(|(secret, version)| {
+            let value = self.open_version(Class::Secret, secret.id, version)?;
+            Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
+        });
+        Ok((opened.collect::<Result<_, ValueError>>()?, index))
+    }
+
+    /// What the cluster keeps of an invitation's code.
+    pub fn code_digest(&self, code: &TokenSecret) -> CodeDigest {
+        CodeDigest(code.digest(self.membership.cluster.as_str()))
+    }
+
+    /// Makes a key a session, for whose sake an SSH key has signed. A stranger gets nothing into the log.
+    pub async fn log_in(
+        &self,
+        context: RequestContext,
+        (session, by): (KeyDigest, Fingerprint),
+        code: Option<&TokenSecret>,
+    ) -> Result<u64, CallError> {
+        let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
+        let (step, policy) = (Step::Login { session, by, code }, view.state.policy());
+        let identity = policy.who_logs_in(by, code, self.now()).map_err(Refusal::from)?;
+        self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
+        self.take_login(context, policy, step).await
+    }
+
+    /// Counts a call that is about to compare values with the current ones. In advance: a caller who hangs up has learnt it, too.
+    pub fn guess(&self, context: &RequestContext, rights: &Rights) -> Result<Guess<'_>, CallError> {
+        let key = limit_key(context, rights);
+        key.map_or(Ok(()), |key| self.count(Limited::Guesses, key))?;
+        Ok(Guess { manager: self, key })
+    }
+
+    /// What a caller has left of each limit. Root has no limits.
+    pub fn limits_left(&self, context: &RequestContext, rights: &Rights) -> Vec<(Limited, u64)> {
+        let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
+        let is_program = rights.session().is_some_and(|session| is_program(&session.key));
+        let all = [Limited::Reads, Limited::logins(is_program), Limited::Guesses];
+        let left =
+            |key| all.map(|what| (what, self.rate_limits.left(what, key, self.now().secs())));
+        limit_key(context, rights).into_iter().flat_map(left).collect()
+    }
+
+    pub(super) fn count(&self, what: Limited, key: LimitKey) -> Result<(), CallError> {
+        Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
+    }
+
+    /// The API root's certificate. The first who needs it has it made.
+    pub async fn api_root(&self) -> Result<String, AccessError> {
+        loop {
+            let view = self.read().await?;
+            if let Some(root) = view.state.cluster().and_then(|cluster| cluster.api_root.as_ref()) {
+                return Ok(root.certificate.clone());
+            }
+            self.set_api_root(RequestContext::default(), false).await?;
+        }
+    }
+
+    /// Makes an API root: the first, or one in place of the present.
+    pub async fn set_api_root(
+        &self,
+        context: RequestContext,
+        replaces: bool,
+    ) -> Result<(), AccessError> {
+        let (cluster, random) = (self.membership.cluster, entropy::source());
+        let document = KeyDocument::generate(&random)?;
+        let certificate = issuing()
+            .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
+        let (value, place) = (
+            Plaintext::new(document.expose().to_vec()),
+            Cluster::seal_context(cluster, Kind::ApiRootKey),
+        );
+        for _ in 0..SEAL_TRIES {
+            let in_use = self.consensus.view().state.key_in_use();
+            let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
+            let action = Action::SetApiRoot(
+                ApiRoot { certificate: certificate.clone(), key, is_known_to_former: false },
+                replaces,
+            );
+            match self.act_for(context.clone(), action).await {
+                Err(CallError::Refused(Refusal::OldKey)) => {}
+                other => return Ok(other.map(drop)?),
+            }
+        }
+        Err(CallError::from(Refusal::OldKey).into())
+    }
+
+    /// A new key, and its certificate in DER, by which this manager proves itself to people under these names.
+    pub fn api_certificate(
+        &self,
+        cluster: &Cluster,
+        names: &[String],
+    ) -> Result<(KeyDocument, Vec<u8>), AccessError> {
+        let random = entropy::source();
+        let root_key =
+            SigningKey::parse(self.open_own(cluster, Kind::ApiRootKey)?.expose(), &random)?;
+        let document = KeyDocument::generate(&random)?;
+        let public = SigningKey::parse(document.expose(), &random)?.public_key();
+        Ok((document, issuing().server(names, &public, (cluster.id.as_str(), &root_key))?))
+    }
+}
+
+fn issuing() -> Issuing {
+    Issuing { now_secs: clock::now().secs(), serial: entropy::random() }
+}

@@ -1,0 +1,179 @@
+//! This manager's audit and the cluster: it publishes the heads of its chains, and signs checkpoints.
+
+use std::io;
+use std::sync::Arc;
+
+use coffer_audit::{Audit, Settings};
+use coffer_core::audit::{Checkpoint, Log, Published, Report, Step};
+use coffer_core::cluster::Cluster;
+use coffer_core::command::{Action, Refusal};
+use coffer_core::id::NodeId;
+use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::state::State;
+use coffer_os::{entropy, fail_stop, simulation};
+use coffer_storage::folder::Folder;
+use coffer_storage::log::{LogKey, MarkFile, Place};
+
+use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_TRIES};
+
+/// Why the heads are not in the state.
+#[derive(Debug, thiserror::Error)]
+pub enum PublishError {
+    #[error("its records cannot be read")]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Key(#[from] AccessError),
+}
+
+/// Opens the audit in a cluster's folder. Its key is that of the log, for another purpose.
+pub fn open(
+    cluster: &Arc<dyn Folder>,
+    log_key: &LogKey,
+    settings: Settings,
+) -> Result<Audit, ManagerError> {
+    let folder =
+        cluster.folder(AUDIT).map_err(|source| ManagerError::Io { file: AUDIT, source })?;
+    let place = Place {
+        folder,
+        mark: MarkFile { folder: Arc::clone(cluster), name: AUDIT_MARK.to_owned() },
+    };
+    let key = LogKey { context: [&log_key.context, AUDIT.as_bytes()].concat(), ..log_key.clone() };
+    Audit::open(place, &key, settings, |fault| fail_stop::after_disk_fault(fault))
+        .map_err(ManagerError::Audit)
+}
+
+/// What a manager published last.
+pub fn published(state: &State, node: NodeId) -> Option<Published> {
+    state.cluster()?.audit.of(state.node(node)?).copied()
+}
+
+/// The line of what a manager published last.
+pub fn checkpoint(state: &State, node: NodeId, key: &Plaintext) -> Option<String> {
+    let Published { at, chains, .. } = published(state, node)?;
+    Checkpoint { cluster: state.cluster()?.id, node, at, heads: chains.map(|chain| chain.head) }
+        .sign(key)
+}
+
+/// One report for each number; they come in threes, in the order of the logs.
+fn reports(audit: &Audit, numbers: &[u64]) -> io::Result<Vec<Report>> {
+    let chains = Log::ALL.into_iter().cycle().zip(numbers);
+    chains.filter_map(|(log, number)| Some(audit.chain(log)?.report(*number))).collect()
+}
+
+impl Manager {
+    /// Reads all records, and says what stands at these numbers.
+    pub fn check_audit(
+        &self,
+        numbers: &[u64],
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<Vec<Report>> {
+        self.audit.sync()?;
+        for (log, chain) in
+            Log::ALL.into_iter().filter_map(|log| Some((log, self.audit.chain(log)?)))
+        {
+            chain
+                .verify(is_wanted)
+                .map_err(|error| io::Error::other(format!("{}: {error}", log.name())))?;
+        }
+        reports(&self.audit, numbers)
+    }
+
+    /// How the chains stand against what this manager published last. None without an audit.
+    pub async fn audit_reports(
+        &self,
+        known: Option<&Published>,
+    ) -> io::Result<Option<[Report; 3]>> {
+        let numbers = known.map_or([0; 3], |known| known.chains.map(|chain| chain.head.number));
+        let audit = self.audit.clone();
+        let read =
+            simulation::blocking(move || audit.sync().and_then(|()| reports(&audit, &numbers)));
+        Ok(read.await??.try_into().ok())
+    }
+
+    /// Puts the heads into the state, unless they are there: an idle cluster writes nothing. Sinks get a checkpoint of them.
+    pub async fn publish_audit(&self) -> Result<(), PublishError> {
+        let (node, keep_secs) = (self.node_id(), self.audit.keep_secs());
+        let known = published(&self.read().await?.state, node);
+        let Some(reports) = self.audit_reports(known.as_ref()).await? else { return Ok(()) };
+        let chains = reports.map(|report| report.chain);
+        if known.is_some_and(|known| (known.chains, known.keep_secs) == (chains, keep_secs)) {
+            return Ok(());
+        }
+        self.act(Action::Audit(Step::Publish { node, keep_secs, reports: Box::new(reports) }))
+            .await?;
+        if !self.audit.sinks().is_empty() {
+            let key = Box::pin(self.audit_key()).await?;
+            let line = checkpoint(&self.read().await?.state, node, &key);
+            line.inspect(|line| self.audit.tell_sinks(line));
+        }
+        Ok(())
+    }
+
+    /// The key that signs checkpoints. The first who needs it has it made.
+    pub async fn audit_key(&self) -> Result<Plaintext, AccessError> {
+        let place = Cluster::seal_context(self.membership.cluster, Kind::AuditKey);
+        for _ in 0..SEAL_TRIES {
+            let view = self.read().await?;
+            if let Some(cluster) =
+                view.state.cluster().filter(|cluster| cluster.audit.key.is_some())
+            {
+                return Ok(self.open_own(cluster, Kind::AuditKey)?);
+            }
+            let mut seed = vec![0; 32];
+            entropy::fill(&mut seed);
+            let (seed, in_use) = (Plaintext::new(seed), view.state.key_in_use());
+            let sealed = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &seed);
+            match self.act(Action::Audit(Step::SetKey(sealed))).await {
+                Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(CallError::from(Refusal::OldKey).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_audit::{Called, Record};
+    use coffer_core::command::{Actor, RaiseLevel};
+    use coffer_core::feature::PIPELINES;
+    use coffer_os::disk_space::Space;
+    use coffer_storage::log;
+
+    use super::*;
+    use crate::manager::{Founding, Limits, init_cluster};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn heads_are_published_when_they_moved_and_an_idle_manager_writes_nothing() {
+        let folder = coffer_testkit::folder();
+        let (space, audit) = (Space::watch(folder.path().to_owned()).unwrap(), Settings::default());
+        let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
+        let limits = Limits {
+            memory_budget: 1 << 20,
+            prefix_share: 100,
+            space,
+            log,
+            meters: Arc::default(),
+            audit,
+        };
+        let founding =
+            Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
+        let manager = init_cluster(folder.path(), founding, limits).await.unwrap();
+        manager
+            .act(Action::RaiseLevel(RaiseLevel { level: PIPELINES, version: "1".into() }))
+            .await
+            .unwrap();
+        let publish = async || {
+            manager.publish_audit().await.unwrap();
+            manager.read().await.unwrap().state.index()
+        };
+        let first = publish().await;
+        assert_eq!(publish().await, first);
+        let record = Record::new(manager.now(), Actor { call: 21, ..Actor::NOBODY }, None);
+        manager.audit().called(Called { record, key: None });
+        assert_eq!([publish().await, publish().await], [first + 1; 2]);
+        manager.consensus().stop().await;
+    }
+}

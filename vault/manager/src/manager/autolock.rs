@@ -1,0 +1,202 @@
+//! Autolock requests: turning it on or off, and creating and activating unlock keys.
+//!
+//! A new key is pending until its caller has shown it and activates it. `super::disk_lock` applies
+//! the active key to the disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::id::NodeId;
+use coffer_core::limits::{LOCK_PATIENCE, LOCK_SILENCE_TIMEOUT};
+use coffer_core::seal::{Kind, OpenError, Plaintext, Sealed, seal};
+use coffer_core::unlock::UnlockKey;
+use coffer_os::entropy;
+use coffer_raft::Freshness;
+use coffer_storage::diskkey::Locked;
+use tokio::time::{Instant, sleep};
+
+use super::disk_lock::Locking;
+use super::reports::{self, Heard};
+use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
+
+/// Pause between two rounds of asking the other managers about their disks.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why an autolock request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum LockingError {
+    /// The text is Swarm's.
+    #[error("cannot rotate because autolock is not turned on")]
+    Off,
+    #[error(
+        "another command replaced or discarded this unlock key; \
+         run 'coffer swarm unlock-key' to see the current one"
+    )]
+    Superseded,
+    #[error(
+        "this manager has not applied the autolock change to its disk yet; \
+         it keeps trying, and its log says what it is waiting for"
+    )]
+    DiskTimeout,
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("a value of the cluster does not open: {0}")]
+    Value(#[from] ValueError),
+}
+
+/// The unlock keys of a cluster.
+pub struct UnlockKeys {
+    pub active: Option<Locked>,
+    pub pending: Option<Locked>,
+}
+
+/// A new unlock key.
+pub(super) fn unlock_key() -> UnlockKey {
+    let drawn = zeroize::Zeroizing::new(entropy::random());
+    UnlockKey::new(&drawn)
+}
+
+impl Manager {
+    /// How this manager's disk is locked.
+    pub fn locking(&self) -> &Locking {
+        &self.locking
+    }
+
+    /// Turns autolock off, or creates the pending key whose activation turns it on and returns that
+    /// key. Does nothing if autolock is already on.
+    pub async fn set_autolock(
+        &self,
+        context: RequestContext,
+        is_on: bool,
+    ) -> Result<Option<Locked>, LockingError> {
+        let cluster = self.cluster_as(Freshness::Newest).await?;
+        if is_on && cluster.unlock_key.is_none() {
+            let action = |key| Action::SetAutolock(Some(key));
+            self.act_with_key(context, Kind::PendingUnlockKey, &unlock_key(), action).await?;
+            return Ok(self.unlock_keys(Freshness::Newest).await?.pending);
+        }
+        if !is_on && cluster.wants_autolock() {
+            self.act_for(context, Action::SetAutolock(None)).await?;
+        }
+        Ok(None)
+    }
+
+    /// Creates a pending key and returns it. The disks keep the active key until it is activated.
+    pub async fn rotate_unlock_key(&self, context: RequestContext) -> Result<Locked, LockingError> {
+        if !self.cluster_as(Freshness::Newest).await?.wants_autolock() {
+            return Err(LockingError::Off);
+        }
+        let (kind, key) = (Kind::PendingUnlockKey, unlock_key());
+        match self.act_with_key(context, kind, &key, Action::RotateUnlockKey).await {
+            Err(CallError::Refused(Refusal::OutOfSequence)) => return Err(LockingError::Off),
+            other => other?,
+        }
+        self.unlock_keys(Freshness::Newest).await?.pending.ok_or(LockingError::Superseded)
+    }
+
+    /// Activates the pending key of this version, or succeeds if it is already active. Call it only
+    /// after the key has been shown: a disk that is locked under an unknown key is lost.
+    pub async fn activate_unlock_key(
+        &self,
+        context: RequestContext,
+        version: u32,
+    ) -> Result<(), LockingError> {
+        let cluster = self.cluster_as(Freshness::Newest).await?;
+        let Some(pending) = self.pending_of(&cluster)?.filter(|one| one.version == version) else {
+            let is_active = cluster.active_lock_version() == Some(version);
+            return if is_active { Ok(()) } else { Err(LockingError::Superseded) };
+        };
+        let action = |key| Action::ActivateUnlockKey(VersionedUnlockKey { version, key });
+        match self.act_with_key(context, Kind::UnlockKey, &pending.key, action).await {
+            Err(CallError::Refused(Refusal::OutOfSequence)) => Err(LockingError::Superseded),
+            other => Ok(other?),
+        }
+    }
+
+    /// Returns the active and the pending unlock key.
+    pub async fn unlock_keys(&self, freshness: Freshness) -> Result<UnlockKeys, LockingError> {
+        let cluster = self.cluster_as(freshness).await?;
+        Ok(UnlockKeys { active: self.lock_of(&cluster)?, pending: self.pending_of(&cluster)? })
+    }
+
+    /// Opens the active unlock key; `None` while autolock is off.
+    pub fn lock_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
+        let open = |version| parse_key(&self.open_own(cluster, Kind::UnlockKey)?, version);
+        cluster.active_lock_version().map(open).transpose()
+    }
+
+    /// Waits until the managers' disks match the active key, or are unlocked if there is none.
+    /// Returns the host names of the other managers that have not confirmed this in time.
+    pub async fn wait_for_disks(&self) -> Result<Vec<String>, LockingError> {
+        let state = self.read().await?.state;
+        let (version, deadline) = (state.lock_version(), Instant::now() + LOCK_PATIENCE);
+        if !self.locking.wait_for_version(version).await {
+            return Err(LockingError::DiskTimeout);
+        }
+        let name = |id: String| {
+            let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
+            node.map_or(id, |node| node.hostname.clone())
+        };
+        Ok(self.wait_for_others(version, deadline).await.into_iter().map(name).collect())
+    }
+
+    /// Polls the other managers, and returns the IDs of those that have not reached `version`.
+    async fn wait_for_others(&self, version: u32, deadline: Instant) -> Vec<String> {
+        let mut last_response = Instant::now();
+        loop {
+            let mut behind = reports::ask_all(self).await;
+            behind
+                .retain(|_, heard| !matches!(heard, Heard::Report(r) if r.lock_version >= version));
+            if behind.values().any(|heard| matches!(heard, Heard::Report(_))) {
+                last_response = Instant::now();
+            }
+            let deadline = deadline.min(last_response + LOCK_SILENCE_TIMEOUT);
+            if behind.is_empty() || Instant::now() >= deadline {
+                return behind.into_keys().collect();
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn pending_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
+        let Some(pending) = &cluster.pending_unlock_key else { return Ok(None) };
+        // `open_own` may fall back to a newer view, whose key could have another version.
+        let context = Cluster::seal_context(cluster.id, Kind::PendingUnlockKey);
+        parse_key(&self.open_plain(&context, &pending.key)?, pending.version).map(Some)
+    }
+
+    async fn cluster_as(&self, freshness: Freshness) -> Result<Arc<Cluster>, CallError> {
+        let view = self.read_as(freshness).await?;
+        let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+        Ok(Arc::clone(cluster))
+    }
+
+    /// Seals `key` and proposes it; repeats that if the data key was rotated in between.
+    async fn act_with_key(
+        &self,
+        context: RequestContext,
+        kind: Kind,
+        key: &UnlockKey,
+        action: impl Fn(Sealed) -> Action,
+    ) -> Result<(), CallError> {
+        let seal_context = Cluster::seal_context(self.membership().cluster, kind);
+        for tries_left in (0..SEAL_TRIES).rev() {
+            let value = Plaintext::new(key.expose().to_vec());
+            let (ring, view) = (self.keys.ring(), self.consensus.view());
+            let data_key = ring.in_use(view.state.key_in_use());
+            let sealed = seal(data_key, &seal_context, entropy::random(), &value);
+            match self.act_for(context.clone(), action(sealed)).await {
+                Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
+                other => return other.map(drop),
+            }
+        }
+        Err(Refusal::OldKey.into())
+    }
+}
+
+fn parse_key(opened: &Plaintext, version: u32) -> Result<Locked, ValueError> {
+    let bytes = opened.expose().try_into().map_err(|_| OpenError)?;
+    Ok(Locked { key: UnlockKey::new(bytes), version })
+}

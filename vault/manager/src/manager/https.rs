@@ -1,0 +1,94 @@
+//! One request over HTTPS to a server outside the cluster, on a connection of its own. Redirects are not followed. Whoever asks
+//! sets the deadline.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use coffer_os::simulation::Wire;
+use coffer_pki::url::HttpsUrl;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::net::lookup_host;
+use tokio_rustls::TlsConnector;
+
+/// Why there is no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpsError {
+    #[error("it cannot be reached")]
+    Reach(#[source] io::Error),
+    #[error("no TLS with it")]
+    Tls(#[source] io::Error),
+    #[error("it does not speak HTTP as it should")]
+    Http(#[from] hyper::Error),
+    #[error("the request cannot be written")]
+    Request(#[from] hyper::http::Error),
+    #[error("it answers with status {0}")]
+    Status(u16),
+    #[error("its answer has more than {0} bytes")]
+    TooLarge(usize),
+}
+
+/// All that a URL's host stands for.
+pub(super) async fn addrs_of(url: &HttpsUrl) -> Result<Vec<SocketAddr>, HttpsError> {
+    Ok(lookup_host((url.host(), url.port())).await.map_err(HttpsError::Reach)?.collect())
+}
+
+/// Asks at the first of these addresses that answers: a POST if there is JSON to send, else a GET.
+pub(super) async fn ask(
+    (url, addrs): (&HttpsUrl, &[SocketAddr]),
+    tls: Arc<ClientConfig>,
+    json: Option<String>,
+    bytes_max: usize,
+) -> Result<Response<Vec<u8>>, HttpsError> {
+    let stream = dial(addrs).await.map_err(HttpsError::Reach)?;
+    let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
+    let shaking = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
+    let stream = TokioIo::new(shaking.await.map_err(HttpsError::Tls)?);
+    let (mut sender, connection) = http1::handshake(stream).await?;
+    // Ends with the sender and the answer.
+    drop(tokio::spawn(connection));
+    let request = match json {
+        Some(_) => Request::post(url.target()).header(CONTENT_TYPE, "application/json"),
+        None => Request::get(url.target()),
+    };
+    let request = request
+        .header(HOST, url.authority())
+        .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
+        .body(json.unwrap_or_default())?;
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    if !head.status.is_success() {
+        return Err(HttpsError::Status(head.status.as_u16()));
+    }
+    Ok(Response::from_parts(head, read(body, bytes_max).await?))
+}
+
+async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
+    let mut dialled = Err(io::ErrorKind::NotFound.into());
+    for addr in addrs {
+        dialled = Wire::connect(*addr).await;
+        if dialled.is_ok() {
+            break;
+        }
+    }
+    dialled
+}
+
+async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, HttpsError> {
+    let mut answer = Vec::new();
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+        let Ok(data) = frame?.into_data() else { continue };
+        if answer.len() + data.len() > bytes_max {
+            return Err(HttpsError::TooLarge(bytes_max));
+        }
+        answer.extend_from_slice(&data);
+    }
+    Ok(answer)
+}

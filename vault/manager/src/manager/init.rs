@@ -1,0 +1,281 @@
+//! Founding a cluster: keys, root certificate, join tokens, and the first entry of the log.
+//!
+//! Everything is made in a draft folder. Renaming it is the moment from which the cluster exists; a draft
+//! left behind by a crash is thrown away at the next start.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use coffer_core::backups::Backups;
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::command::{Action, CreateCluster, Issued};
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::labels::Labels;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
+use coffer_core::root::{NodeTrust, Roots};
+use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::seat::Seat;
+use coffer_core::settings::{Settings, SettingsChange};
+use coffer_core::time::Timestamp;
+use coffer_core::unlock::UnlockKey;
+use coffer_core::versioned::Meta;
+use coffer_memory::GuardError;
+use coffer_os::{clock, entropy};
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::public::PublicKey;
+use coffer_pki::root::{RootError, RootPlan, issue_root};
+use coffer_pki::token::TokenSecret;
+use coffer_pki::{Credentials, csr};
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::Folder;
+use coffer_storage::home;
+use coffer_storage::keyring::Keyring;
+use coffer_storage::node::Membership;
+use coffer_storage::peer::PeerKeys;
+use zeroize::Zeroizing;
+
+use super::admission::{AdmitError, IssueError, issue, issue_outside};
+use super::autolock::unlock_key;
+use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
+
+pub const DRAFT: &str = "cluster.new";
+/// Raft IDs are never used twice; the first manager has the first one.
+const FIRST_RAFT_ID: u64 = 1;
+/// The version of a cluster's first unlock key.
+const FIRST_LOCK: u32 = 1;
+
+/// What the founder knows of its node.
+#[derive(Default)]
+pub struct Founding {
+    pub hostname: String,
+    /// Where others reach this node: "IP:PORT".
+    pub addr: String,
+    /// Whether it is locked from the first byte on.
+    pub autolock: bool,
+    pub settings: SettingsChange,
+}
+
+/// Why no cluster was founded. Nothing of it is left.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundError {
+    #[error("cannot write the cluster's files")]
+    Io(#[from] io::Error),
+    #[error("no memory for keys")]
+    Memory(#[from] GuardError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Root(#[from] RootError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    #[error(transparent)]
+    Manager(#[from] ManagerError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+/// Throws away what a crash left behind while founding.
+pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
+    match home::at(state_dir).remove_all(DRAFT) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Err(_) | Ok(()) => Ok(()),
+    }
+}
+
+/// Founds a cluster with this node as its only manager.
+pub async fn init_cluster(
+    state_dir: &Path,
+    founding: Founding,
+    limits: Limits,
+) -> Result<Manager, FoundError> {
+    remove_draft(state_dir)?;
+    let made = Box::pin(make(state_dir, founding, limits)).await;
+    if made.is_err() {
+        remove_draft(state_dir)?;
+    }
+    made
+}
+
+async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Manager, FoundError> {
+    let home = home::at(state_dir).root()?;
+    let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, founding, limits)).await?;
+    home.rename(DRAFT, CLUSTER)?;
+    home.flush()?;
+    Ok(manager)
+}
+
+/// The same in an empty folder that stays where it is.
+pub async fn init_cluster_in(
+    folder: Arc<dyn Folder>,
+    founding: Founding,
+    limits: Limits,
+) -> Result<Manager, FoundError> {
+    let membership = Membership {
+        cluster: ClusterId::from_entropy(entropy::random()),
+        node: NodeId::from_entropy(entropy::random()),
+        raft_id: FIRST_RAFT_ID,
+        recovery_epoch: 1,
+    };
+    let unlock_key = founding.autolock.then(unlock_key);
+    let disk_key = match &unlock_key {
+        Some(key) => DiskKey::locked(entropy::fill, key, FIRST_LOCK)?,
+        None => DiskKey::filled(entropy::fill)?,
+    };
+    let keyring = Keyring::first(entropy::fill)?;
+    let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
+    root.cluster.configure(founding.settings.clone());
+    let (issued, credentials) = own_identity(&root.cluster, root.key.expose(), membership.node)?;
+    let peer = PeerKeys::generate()?;
+    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
+    files.write()?;
+    let manager = Manager::start(files, limits).await?;
+    let consensus = manager.consensus();
+    let founded = consensus.found(own_member(membership, &node)).await;
+    let first = CreateCluster { cluster: root.cluster, node };
+    founded.map_err(ManagerError::from)?;
+    consensus.lead().await.map_err(CallError::from)?;
+    manager.act(Action::CreateCluster(Box::new(first))).await?;
+    Ok(manager)
+}
+
+/// A new root, its key still at hand.
+struct Root {
+    cluster: Cluster,
+    key: KeyDocument,
+}
+
+impl Root {
+    fn new(
+        keyring: &Keyring,
+        membership: Membership,
+        unlock_key: Option<&UnlockKey>,
+    ) -> Result<Self, FoundError> {
+        let id = membership.cluster;
+        let random = entropy::source();
+        let document = KeyDocument::generate(&random)?;
+        let key = SigningKey::parse(document.expose(), &random)?;
+        let plan = RootPlan {
+            cluster: id.as_str(),
+            generation: 1,
+            now_secs: clock::now().secs(),
+            serial: entropy::random(),
+        };
+        let own = |kind, value: &[u8]| -> Sealed {
+            let value = Plaintext::new(value.to_vec());
+            seal(keyring.newest(), &Cluster::seal_context(id, kind), entropy::random(), &value)
+        };
+        let token = |kind| own(kind, TokenSecret::new(entropy::random()).expose());
+        let cluster = Cluster {
+            id,
+            meta: unset(),
+            root_certificate: issue_root(&plan, &key)?,
+            root_key: Some(own(Kind::RootKey, document.expose())),
+            worker_token: token(Kind::WorkerToken),
+            manager_token: token(Kind::ManagerToken),
+            level: Level::FIRST,
+            level_version: String::new(),
+            unlock_key: unlock_key.map(|key| own(Kind::UnlockKey, key.expose())),
+            lock_version: if unlock_key.is_some() { FIRST_LOCK } else { 0 },
+            // The first key is active at once, so that the CA key never reaches the disk in the
+            // clear. It is also pending, so that `status` warns until a client has shown it.
+            pending_unlock_key: unlock_key.map(|key| VersionedUnlockKey {
+                version: FIRST_LOCK,
+                key: own(Kind::PendingUnlockKey, key.expose()),
+            }),
+            backups: Backups::default(),
+            roots: Roots::default(),
+            api_root: None,
+            audit: coffer_core::audit::Heads::default(),
+            settings: Settings::default(),
+        };
+        Ok(Self { cluster, key: document })
+    }
+}
+
+/// A new key and certificate for this node, as a manager, and what it proves itself with.
+pub(crate) fn own_identity(
+    cluster: &Cluster,
+    root_key: &[u8],
+    node: NodeId,
+) -> Result<(Issued, Credentials), IssueError> {
+    let random = entropy::source();
+    let own = KeyDocument::generate(&random)?;
+    let public = SigningKey::parse(own.expose(), &random)?.public_key();
+    let issued = issue(cluster, root_key, node, Role::Manager, &public)?;
+    let credentials = Credentials {
+        chain: issued.certificate.clone(),
+        key: Zeroizing::new(own.expose().to_vec()),
+        roots: cluster.bundle(),
+    };
+    Ok((issued, credentials))
+}
+
+/// The same where an external CA alone has the root's key.
+pub(crate) async fn identity_from_outside(
+    cluster: &Cluster,
+    node: NodeId,
+) -> Result<(Issued, Credentials), AdmitError> {
+    let own = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
+    let (request, public) = request(&own)?;
+    let issued =
+        issue_outside(cluster, None, (node, Role::Manager), (request.as_bytes(), &public)).await?;
+    let credentials = Credentials {
+        chain: issued.certificate.clone(),
+        key: Zeroizing::new(own.expose().to_vec()),
+        roots: cluster.bundle(),
+    };
+    Ok((issued, credentials))
+}
+
+/// Asks for a certificate over a key.
+pub(super) fn request(own: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
+    let random = entropy::source();
+    let key = SigningKey::parse(own.expose(), &random)?;
+    Ok((csr::make(&key)?, key.public_key()))
+}
+
+/// Set when the entry is applied.
+fn unset() -> Meta {
+    Meta { version_index: 0, created_at: Timestamp::default(), updated_at: Timestamp::default() }
+}
+
+/// Returns the entry in Raft's membership that matches this node's record.
+pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
+    let (addr, keys) = (node.addr.clone(), node.seat.keys());
+    ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
+}
+
+/// This node's record, as the only manager there is.
+pub(crate) fn own_node(
+    membership: Membership,
+    founding: &Founding,
+    issued: Issued,
+    peer_key: KeyPin,
+) -> Node {
+    Node {
+        id: membership.node,
+        meta: unset(),
+        hostname: founding.hostname.clone(),
+        role: Role::Manager,
+        availability: Availability::Active,
+        addr: founding.addr.clone(),
+        engine_version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: Level::known(),
+        labels: Labels::default(),
+        status: NodeStatus::Ready,
+        raft_id: Some(membership.raft_id),
+        seat: Seat::with_key(peer_key),
+        pins: vec![issued.pin],
+        certificate: issued.certificate,
+        certificate_end_secs: issued.end_secs,
+        token: None,
+        machine: Machine::default(),
+        confirmed: None,
+        engine: None,
+        trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
+    }
+}

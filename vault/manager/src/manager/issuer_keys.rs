@@ -1,0 +1,160 @@
+//! The keys of issuers, as this manager has fetched them. It asks only at URLs that an admin or the issuer itself named, never at
+//! one from a token. When it asks, and at which addresses, is decided in `coffer_core::access`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::access::{AddressError, FetchedKeys, Issuer, IssuerName, Policy, dialable};
+use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_os::clock;
+use coffer_os::error_chain::chain;
+use coffer_pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
+use coffer_pki::url::{HttpsUrl, UrlError};
+use coffer_tls::{TlsError, to_issuer};
+use hyper::Response;
+use hyper::header::CACHE_CONTROL;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::https::{self, HttpsError};
+
+/// For an issuer's description and its keys together.
+const FETCH_PATIENCE: Duration = Duration::from_secs(5);
+/// A login waits so long for a fetch, which goes on without it: a stranger's connection lasts five seconds.
+const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Why an issuer gave no keys.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    #[error("no answer within {} s", FETCH_PATIENCE.as_secs())]
+    Late,
+    #[error(
+        "there is no CA to verify it by: install ca-certificates on the managers, or give --ca"
+    )]
+    Roots(#[from] TlsError),
+    #[error("it names a URL for its keys that is not taken")]
+    Url(#[from] UrlError),
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error(transparent)]
+    Https(#[from] HttpsError),
+    #[error(transparent)]
+    Discovery(#[from] DiscoveryError),
+    #[error(transparent)]
+    Keys(#[from] KeySetError),
+}
+
+/// What an issuer answered.
+pub(super) struct Answer {
+    keys: KeySet,
+    cache_control: String,
+}
+
+/// For each issuer whose keys were needed. One that is added again begins without any.
+#[derive(Default)]
+pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, KnownOf>>);
+
+type KnownOf = (Arc<Issuer>, watch::Sender<Known>);
+
+#[derive(Default)]
+struct Known {
+    keys: FetchedKeys,
+    is_fetching: bool,
+    /// Of the last fetch.
+    error: Option<String>,
+}
+
+impl IssuerKeys {
+    /// The keys of an issuer of this policy. They are fetched first if they are old or `are_doubted`, and it is time to ask.
+    pub(super) async fn of(
+        &self,
+        (policy, issuer): (&Policy, &Arc<Issuer>),
+        are_doubted: bool,
+    ) -> Option<Arc<KeySet>> {
+        if issuer.keys.is_some() {
+            return issuer.keys.clone();
+        }
+        let (known, now_secs) = (self.known(policy, issuer), clock::now().secs());
+        if are_doubted || !known.borrow().keys.is_fresh(now_secs) {
+            let begins = known.send_if_modified(|known| {
+                let begins = !known.is_fetching && known.keys.take_turn(now_secs);
+                known.is_fetching |= begins;
+                begins
+            });
+            if begins {
+                tokio::spawn(refresh(Arc::clone(issuer), known.clone()));
+            }
+            timeout(LOGIN_PATIENCE, known.subscribe().wait_for(|known| !known.is_fetching))
+                .await
+                .ok();
+        }
+        known.borrow().keys.usable(clock::now().secs()).cloned()
+    }
+
+    /// Keeps what was fetched before the issuer was added.
+    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, answer: Answer) {
+        self.known(policy, issuer).send_modify(|known| known.take(Ok(answer)));
+    }
+
+    /// How many keys can be used now, and why the last fetch failed if it did.
+    pub(super) fn status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
+        let known = self.known(policy, issuer);
+        let known = known.borrow();
+        let keys = issuer.keys.as_ref().or_else(|| known.keys.usable(clock::now().secs()));
+        (keys.map_or(0, |keys| keys.count()), known.error.clone())
+    }
+
+    fn known(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<Known> {
+        let mut all = self.0.lock();
+        if let Some((_, known)) = all.get(&issuer.name).filter(|(of, _)| Arc::ptr_eq(of, issuer)) {
+            return known.clone();
+        }
+        let known = watch::Sender::default();
+        all.retain(|name, _| policy.issuer(name).is_some());
+        all.insert(issuer.name.clone(), (Arc::clone(issuer), known.clone()));
+        known
+    }
+}
+
+impl Known {
+    fn take(&mut self, fetched: Result<Answer, String>) {
+        let now_secs = clock::now().secs();
+        self.error =
+            fetched.map(|new| self.keys.replace(new.keys, &new.cache_control, now_secs)).err();
+        self.is_fetching = false;
+    }
+}
+
+async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<Known>) {
+    let fetched = fetch(&issuer).await.map_err(|error| chain(&error));
+    let is_news = |error: &&String| known.borrow().error.as_ref() != Some(error);
+    if let Some(error) = fetched.as_ref().err().filter(is_news) {
+        tracing::warn!(issuer = %issuer.name, error, "the keys of an issuer cannot be fetched");
+    }
+    known.send_modify(|known| known.take(fetched));
+}
+
+/// Asks an issuer where its keys are, and then for these.
+pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
+    let fetching = async {
+        let described = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
+        let answer =
+            get(issuer, &jwt::discovered(described.body(), issuer.url.as_str(), "jwks_uri")?)
+                .await?;
+        let said = answer.headers().get(CACHE_CONTROL).and_then(|said| said.to_str().ok());
+        let cache_control = said.unwrap_or_default().to_owned();
+        Ok(Answer { keys: KeySet::parse(answer.body())?, cache_control })
+    };
+    timeout(FETCH_PATIENCE, Box::pin(fetching)).await.unwrap_or(Err(FetchError::Late))
+}
+
+/// The addresses that were checked are the ones that are dialled: the name is not looked up again.
+async fn get(issuer: &Issuer, url: &str) -> Result<Response<Vec<u8>>, FetchError> {
+    let url = HttpsUrl::parse(url)?;
+    let addrs = https::addrs_of(&url).await?;
+    addrs.iter().try_for_each(|addr| dialable(addr.ip(), issuer.is_private).map(drop))?;
+    let tls = to_issuer(issuer.ca.as_deref())?;
+    Ok(https::ask((&url, &addrs), tls, None, ISSUER_ANSWER_BYTES_MAX).await?)
+}

@@ -1,0 +1,183 @@
+//! Logins by JWT and by token, and the issuers that sign. A stranger gets nothing into the log, and takes nothing of an identity's
+//! rate limit.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use coffer_core::access::{
+    AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
+};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::feature::{self, PIPELINES};
+use coffer_core::places::LimitKey;
+use coffer_os::clock;
+use coffer_pki::access_token::AccessToken;
+use coffer_pki::jwt::{self, Expected, Jwt, JwtError};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::token::RootDigest;
+use coffer_raft::Freshness;
+
+use super::issuer_keys::{self, FetchError};
+use super::rate_limit::Limited;
+use super::{CallError, Manager, RequestContext};
+
+/// Why a JWT logs nobody in.
+#[derive(Debug, thiserror::Error)]
+pub enum JwtLoginError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Jwt(#[from] JwtError),
+    #[error("no login is for JWTs of {0}. An admin can add one: coffer access trust --help")]
+    UnknownIssuer(String),
+    #[error(
+        "this manager cannot fetch the keys of the issuer {0} at the moment. Try again; 'coffer access issuer ls' tells an admin why"
+    )]
+    NoKeys(IssuerName),
+}
+
+/// Why an issuer is not added.
+#[derive(Debug, thiserror::Error)]
+pub enum SetIssuerError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("cannot fetch the keys of this issuer")]
+    Fetch(#[from] FetchError),
+}
+
+impl From<AccessRefusal> for CallError {
+    fn from(refusal: AccessRefusal) -> Self {
+        Refusal::from(refusal).into()
+    }
+}
+
+impl Manager {
+    /// How many keys of an issuer this manager can use now, and why its last fetch failed if it did.
+    pub fn issuer_status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
+        self.issuer_keys.status(policy, issuer)
+    }
+
+    /// Adds an issuer or replaces it, once it has answered with keys. Nothing is dialled for a caller without the right.
+    pub async fn set_issuer(
+        &self,
+        context: RequestContext,
+        issuer: Issuer,
+    ) -> Result<u64, SetIssuerError> {
+        let issuer = Arc::new(issuer);
+        let step = Step::SetIssuer(Arc::clone(&issuer));
+        let action = Action::Access(step.clone());
+        feature::permit(PIPELINES, self.consensus.level()).map_err(CallError::from)?;
+        self.judge(&context, &action).await?;
+        self.read().await?.state.policy().after(&step, self.now()).map_err(CallError::from)?;
+        let answer =
+            if issuer.keys.is_none() { Some(issuer_keys::fetch(&issuer).await?) } else { None };
+        let index = self.act_for(context, action).await?.index;
+        let view = self.read_as(Freshness::AtLeast(index)).await?;
+        let policy = view.state.policy();
+        if let Some((added, answer)) =
+            policy.issuer(&issuer.name).filter(|it| **it == issuer).zip(answer)
+        {
+            self.issuer_keys.keep(policy, added, answer);
+        }
+        Ok(index)
+    }
+
+    /// Makes a key a session, for a person's ID token of this provider, or else for a program's JWT. Returns the entry's index.
+    pub async fn log_in_by_jwt(
+        &self,
+        context: RequestContext,
+        (text, provider): (&str, Option<&IssuerName>),
+        request: &JwtRequest<'_>,
+    ) -> Result<u64, JwtLoginError> {
+        let (jwt, view) = (Jwt::parse(text)?, self.read().await?);
+        let policy = view.state.policy();
+        let is_meant = |one: &&Arc<Issuer>| {
+            one.url.as_str() == jwt.claimed_issuer()
+                && one.client.as_ref().map(|_| &one.name) == provider
+        };
+        let mut found = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
+        // Clusters of Kubernetes often have the same URL: the keys tell them apart.
+        for issuer in policy.issuers().filter(is_meant) {
+            match (self.entry_by((policy, issuer), &jwt, request, &context).await, &found) {
+                (next, Err(JwtLoginError::UnknownIssuer(_))) => found = next,
+                (Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature)), _) => {}
+                (next, _) => found = next,
+            }
+            if found.is_ok() {
+                break;
+            }
+        }
+        Ok(self.enter(context, policy, found?, jwt.digest()).await?)
+    }
+
+    async fn entry_by(
+        &self,
+        (policy, issuer): (&Policy, &Arc<Issuer>),
+        jwt: &Jwt<'_>,
+        request: &JwtRequest<'_>,
+        context: &RequestContext,
+    ) -> Result<JwtEntry, JwtLoginError> {
+        let own = jwt::audience(self.membership.cluster.as_str());
+        let root = self.consensus.with_state(|state| {
+            Some(RootDigest::of(&state.cluster()?.api_root.as_ref()?.certificate))
+        });
+        let pinned = root.as_ref().map(coffer_pki::login::audience);
+        let own = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(own);
+        let expected = Expected {
+            issuer: issuer.url.as_str(),
+            audience: issuer.client.as_ref().map_or(&own, |client| &client.id),
+            nonce: issuer.client.as_ref().map(|_| &request.session),
+        };
+        let verify = async |are_doubted| {
+            let keys = self.issuer_keys.of((policy, issuer), are_doubted).await;
+            let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
+            Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, clock::now().secs()))
+        };
+        let claims = match verify(false).await? {
+            Err(JwtError::UnknownKey | JwtError::Signature) => verify(true).await?,
+            verified => verified,
+        }?;
+        context.note(&audit_note(&claims));
+        Ok(policy.entry_for(issuer, &claims, request, self.now()).map_err(CallError::from)?)
+    }
+
+    async fn enter(
+        &self,
+        context: RequestContext,
+        policy: &Policy,
+        entry: JwtEntry,
+        jwt_digest: [u8; 32],
+    ) -> Result<u64, CallError> {
+        let identity = policy.who_enters(&entry, self.now())?;
+        // First by the JWT: a job that loops, or whoever stole its JWT, leaves the identity's other jobs their share.
+        self.count(Limited::Logins, LimitKey::Client(jwt_digest))?;
+        let what = Limited::logins(!policy.is_for_people(entry.login.issuer()));
+        self.count(what, LimitKey::Identity(identity.id))?;
+        self.take_login(context, policy, Step::JwtLogin(Box::new(entry))).await
+    }
+
+    /// The same for a program's token.
+    pub async fn log_in_by_token(
+        &self,
+        context: RequestContext,
+        (session, from): (KeyDigest, IpAddr),
+        token: &AccessToken,
+    ) -> Result<u64, CallError> {
+        let (token, view) = (TokenDigest(token.digest()), self.read().await?);
+        let policy = view.state.policy();
+        let (identity, _) = policy.who_has_token(token, from, self.now())?;
+        self.count(Limited::ProgramLogins, LimitKey::Identity(identity.id))?;
+        self.take_login(context, policy, Step::TokenLogin { session, token, from }).await
+    }
+
+    /// Proposes a login, unless it would be refused.
+    pub(super) async fn take_login(
+        &self,
+        context: RequestContext,
+        policy: &Policy,
+        step: Step,
+    ) -> Result<u64, CallError> {
+        policy.after(&step, self.now())?;
+        Ok(self.act_for(context, Action::Access(step)).await?.index)
+    }
+}

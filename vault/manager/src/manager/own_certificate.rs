@@ -1,0 +1,126 @@
+//! A manager's own key and certificate: taken new, and other roots believed.
+
+use std::io;
+use std::sync::Arc;
+
+use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::node::KeyPin;
+use coffer_os::{entropy, simulation};
+use coffer_pki::Credentials;
+use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::identity::{Claim, IdentityError};
+use coffer_pki::key::KeyError;
+use coffer_pki::pem::{PemError, pem_to_der};
+use coffer_storage::seal::FileError;
+use coffer_tls::{Tls, TlsError};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use crate::client::peers;
+use crate::manager::{AdmitError, CallError, Manager};
+
+/// Why a certificate was not renewed. The one that is in use stays.
+#[derive(Debug, thiserror::Error)]
+pub enum RenewError {
+    #[error("cannot write this manager's files")]
+    Io(#[from] io::Error),
+    #[error("this manager's identity does not read")]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("no certificate was issued")]
+    Admit(#[from] AdmitError),
+    #[error(transparent)]
+    Request(#[from] MakeError),
+    #[error("this manager's key cannot be used")]
+    Key(#[source] KeyError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("the certificate in use is not PEM")]
+    Pem(#[from] PemError),
+    #[error("the certificate in use does not read")]
+    Identity(#[from] IdentityError),
+    #[error(
+        "it is due, and this node's clock is {0} s ahead of the other managers': set the clock"
+    )]
+    ClockAhead(u64),
+    #[error("it is due, and the clocks of the other managers are not known yet")]
+    ClocksUnknown,
+    #[error("stopped")]
+    Stopped,
+}
+
+/// What the certificate says that this manager proves itself with.
+pub fn in_use(manager: &Manager) -> Result<Claim, RenewError> {
+    let chain = pem_to_der(&manager.tls().chain())?;
+    Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
+}
+
+/// A new key and a certificate for it. A crash before the file is replaced leaves the old pair, which the record
+/// still knows, however often that happens: it keeps the key in use beside the newest one. Where the file cannot be
+/// written, the same pair is tried again.
+pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
+    let mut unwritten = manager.locking().renewing.lock().await;
+    let credentials = match unwritten.take() {
+        Some(credentials) => credentials,
+        None => Arc::new(issue(manager).await?),
+    };
+    *unwritten = Some(Arc::clone(&credentials));
+    write(manager, credentials).await?;
+    *unwritten = None;
+    Ok(())
+}
+
+/// A new key, and the certificate that the record has for it from now on.
+async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
+    let own = Fresh::draw(&entropy::source())?;
+    let id = manager.node_id();
+    let proven = KeyPin(*in_use(manager)?.key.bytes());
+    match manager.renew(id, proven, own.request.as_bytes()).await {
+        Ok(_) => {}
+        Err(AdmitError::External(_)) if renew_through_peer(manager, &own, proven).await => {}
+        Err(error) => return Err(error.into()),
+    }
+    let view = manager.read().await?;
+    let chain = view.state.node(id).map(|node| node.certificate.clone()).unwrap_or_default();
+    let key = Zeroizing::new(own.key.expose().to_vec());
+    let roots = manager.tls().roots().to_string();
+    Ok(Credentials { chain, key, roots })
+}
+
+/// Has a peer ask the external CA, which may reject this manager's own certificate if that has
+/// expired or is under an earlier root. Returns whether a certificate was issued.
+async fn renew_through_peer(manager: &Manager, own: &Fresh, proven: KeyPin) -> bool {
+    for peer in manager.peers() {
+        let call = peers::renew(manager.dialer(), peer.id.as_str(), &own.request, proven);
+        if matches!(timeout(2 * WORKER_CALL_MAX, call).await, Ok(Ok(()))) {
+            return true;
+        }
+    }
+    false
+}
+
+/// These roots are believed from now on, and no others: on the disk first. Connections that are there stay.
+pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(), RenewError> {
+    let mut unwritten = manager.locking().renewing.lock().await;
+    let with_roots = |of: &Credentials| {
+        let (chain, key) = (of.chain.clone(), Zeroizing::new(of.key.to_vec()));
+        Arc::new(Credentials { chain, key, roots: roots.clone() })
+    };
+    *unwritten = unwritten.as_deref().map(with_roots);
+    let in_file = manager.locking().read_identity()?;
+    write(manager, with_roots(&in_file)).await
+}
+
+async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {
+    let manager = Arc::clone(manager);
+    let written = simulation::blocking(move || {
+        // Refused here if certificate and key do not fit each other: the old ones stay then.
+        Tls::new(&credentials)?;
+        manager.locking().roll_over(manager.membership(), &credentials)?;
+        manager.locking().write_identity(&credentials)?;
+        manager.tls().exchange(&credentials)?;
+        Ok(())
+    });
+    written.await.map_err(|_| RenewError::Stopped)?
+}

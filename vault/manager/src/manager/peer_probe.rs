@@ -1,0 +1,242 @@
+//! Probes: the one call between managers that works whatever either of them has missed.
+//!
+//! A probe announces this manager's address, and asks which managers were removed and where the
+//! others are. Nothing waits for a reply: Raft works without any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::NodeId;
+use coffer_core::limits::PROBE_TIMEOUT;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover::{self, Rollover};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::Manager;
+use crate::client::peers::{self, Probed};
+
+/// The state that probes share.
+pub struct Probes(Mutex<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// This manager's `--advertise-addr`, or empty.
+    advertised: String,
+    /// This manager's `--listen-addr`, if that names one address.
+    listening: Option<SocketAddr>,
+    /// The addresses of `--manager-addr`.
+    configured: Vec<SocketAddr>,
+    /// The signatures that lead from this manager's earlier peer keys to the current one.
+    rollovers: Vec<Rollover>,
+    /// For each peer, the addresses at which it dials the managers.
+    hints: BTreeMap<u64, BTreeMap<NodeId, String>>,
+    /// The latest authenticated reply from each address.
+    replies: BTreeMap<String, ProbeReply>,
+    /// Nodes whose announced address is being verified.
+    verifying: BTreeSet<NodeId>,
+}
+
+impl Probes {
+    pub(super) fn new(rollovers: Vec<Rollover>) -> Self {
+        Self(Mutex::new(Shared { rollovers, ..Shared::default() }))
+    }
+
+    pub fn configure(
+        &self,
+        advertised: String,
+        listen: Option<SocketAddr>,
+        configured: Vec<SocketAddr>,
+    ) {
+        let mut shared = self.0.lock();
+        shared.listening = listen.filter(|at| !at.ip().is_unspecified() && at.port() != 0);
+        (shared.advertised, shared.configured) = (advertised, configured);
+    }
+
+    pub fn rollovers(&self) -> Vec<Rollover> {
+        self.0.lock().rollovers.clone()
+    }
+
+    pub(super) fn set_rollovers(&self, rollovers: Vec<Rollover>) {
+        self.0.lock().rollovers = rollovers;
+    }
+
+    /// Whether a peer has reported that it dials this node at this address.
+    pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
+        self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|at| at == addr))
+    }
+}
+
+impl Manager {
+    pub fn probes(&self) -> &Probes {
+        &self.probes
+    }
+
+    /// Returns the latest credible report that the cluster continues without this manager.
+    pub fn exclusion(&self) -> Option<Exclusion> {
+        let replies = self.probes.0.lock().replies.values().cloned().collect();
+        exclusion(&self.credible(replies))
+    }
+
+    /// Drops the replies of unknown keys, and of managers that were reported as removed.
+    pub fn credible(&self, mut replies: Vec<ProbeReply>) -> Vec<ProbeReply> {
+        replies.retain(|reply| reply.peer.is_some_and(|id| self.dialer.is_credible(id)));
+        replies
+    }
+
+    /// Returns the address that this manager announces. It is empty if none is known.
+    pub fn announced_address(&self) -> String {
+        let advertised = Some(self.probes.0.lock().advertised.clone());
+        let (own, state) = (self.node_id(), self.consensus.view().state);
+        let recorded = || state.node(own).map(|node| node.addr.clone());
+        let listed = || self.dialer.address_of(own.as_str()).or_else(recorded);
+        advertised.filter(|addr| !addr.is_empty()).or_else(listed).unwrap_or_default()
+    }
+
+    /// Returns the address that probes announce. Without `--advertise-addr` it is the listen
+    /// address, so that a manager that moved is found. Peers use it only if the key answers there.
+    pub fn probed_address(&self) -> String {
+        let shared = self.probes.0.lock();
+        let listening = shared.listening.filter(|_| shared.advertised.is_empty());
+        drop(shared);
+        listening.map_or_else(|| self.announced_address(), |addr| addr.to_string())
+    }
+
+    /// Returns the other members.
+    pub fn peers(&self) -> Vec<ListedManager> {
+        let mut peers = self.dialer.members();
+        peers.retain(|peer| peer.id != self.node_id());
+        peers
+    }
+
+    /// Returns every address at which a peer may be.
+    pub fn peer_addresses(&self) -> BTreeSet<String> {
+        let peers = self.peers();
+        let dialed = peers.iter().filter_map(|peer| self.dialer.address_of(peer.id.as_str()));
+        let mut addresses: BTreeSet<_> = dialed.collect();
+        let mut shared = self.probes.0.lock();
+        shared.hints.retain(|from, _| peers.iter().any(|peer| peer.raft_id == *from));
+        let hints = shared.hints.values().flatten().filter(|(id, _)| **id != self.node_id());
+        addresses.extend(hints.map(|(_, addr)| addr.clone()));
+        addresses.extend(shared.configured.iter().map(ToString::to_string));
+        addresses.extend(peers.into_iter().map(|peer| peer.addr));
+        addresses.remove("");
+        shared.replies.retain(|addr, _| addresses.contains(addr));
+        addresses
+    }
+
+    /// Probes all addresses at which a peer may be.
+    pub async fn probe_peers(&self) -> Vec<ProbeReply> {
+        self.probe_all(self.peer_addresses(), PROBE_TIMEOUT).await
+    }
+
+    /// Probes these addresses concurrently. Each reply takes effect as soon as it arrives.
+    pub async fn probe_all(
+        &self,
+        addresses: impl IntoIterator<Item = String>,
+        limit: Duration,
+    ) -> Vec<ProbeReply> {
+        let probes = addresses.into_iter().map(|addr| self.probe_and_remember(addr, limit));
+        join_all(probes.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+    }
+
+    async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {
+        let reply = timeout(limit, self.probe(&addr)).await.ok().flatten();
+        let has_leader = self.consensus.standing().leader.is_some();
+        let replies = &mut self.probes.0.lock().replies;
+        match &reply {
+            Some(reply) if reply.peer.is_some() => drop(replies.insert(addr, reply.clone())),
+            _ if has_leader => drop(replies.remove(&addr)),
+            // A manager that was left behind stays so when the others stop answering.
+            _ => {}
+        }
+        reply
+    }
+
+    async fn probe(&self, addr: &str) -> Option<ProbeReply> {
+        let own = self.membership;
+        let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
+        let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
+        let members = members.chain([(own.node, own.raft_id)]).collect();
+        let (announced, rollovers) = (self.probed_address(), self.probes.rollovers());
+        let probed = peers::probe(channel, own, announced, &rollovers, members).await;
+        let probed = probed.ok().filter(|probed| probed.node != own.node)?;
+        // A manager of an earlier epoch was left behind itself, and knows nothing of use.
+        if probed.recovery_epoch < own.recovery_epoch {
+            return None;
+        }
+        let has_later_epoch = probed.recovery_epoch > own.recovery_epoch;
+        let reply = ProbeReply {
+            addr: addr.to_owned(),
+            peer: self.authenticate(probed.node, &probed.rollovers, key),
+            has_later_epoch,
+            has_leader: probed.has_leader,
+            reports_removal: !has_later_epoch && probed.removed.contains(&own.raft_id),
+            reports_deletion: probed.deleted.contains(&own.raft_id),
+        };
+        if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
+            self.learn(peer, addr, probed);
+        }
+        Some(reply.trusted_part())
+    }
+
+    /// Returns the Raft ID of a peer, if the key that it proved is known or a successor of one.
+    pub fn authenticate(&self, id: NodeId, chain: &[Rollover], key: KeyPin) -> Option<u64> {
+        let peer = self.dialer.known_member(id)?;
+        let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
+        let known: Vec<_> = peer.keys.iter().map(digest).collect();
+        let names = (self.membership.cluster.as_str(), peer.id.as_str());
+        let is_successor = rollover::follow(&known, chain, names, digest(&key));
+        is_successor.then_some(peer.raft_id)
+    }
+
+    fn learn(&self, peer: u64, addr: &str, probed: Probed) {
+        let Probed { node, addr: announced, removed, membership, .. } = probed;
+        if announced == addr {
+            self.dialer.set_address(node, peer, addr);
+        }
+        let hints = membership.members.iter().map(|one| (one.id, one.addr.clone()));
+        self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
+        let is_voter = self.consensus.standing().is_voter(self.membership.raft_id);
+        self.dialer.update(|peers| {
+            peers.report_removals(peer, removed);
+            if !is_voter {
+                peers.offer(peer, membership);
+            }
+        });
+    }
+
+    /// Dials a node at the address that it announced, once its key has answered there.
+    pub fn verify_address(
+        self: &Arc<Self>,
+        (id, raft_id): (NodeId, u64),
+        key: KeyPin,
+        addr: String,
+    ) {
+        let dialed = self.dialer.verified_address(raft_id);
+        let is_known =
+            dialed.or_else(|| self.dialer.address_of(id.as_str())).as_ref() == Some(&addr);
+        if is_known || !self.probes.0.lock().verifying.insert(id) {
+            return;
+        }
+        let manager = Arc::clone(self);
+        tokio::spawn(async move {
+            if manager.key_at(&addr).await == Some(key) {
+                manager.dialer.set_address(id, raft_id, &addr);
+            }
+            manager.probes.0.lock().verifying.remove(&id);
+        });
+    }
+
+    /// Returns the peer key that answers at an address.
+    pub async fn key_at(&self, addr: &str) -> Option<KeyPin> {
+        let connected = timeout(PROBE_TIMEOUT, self.dialer.connect_any(addr)).await;
+        connected.ok()?.ok().map(|(_, key)| key)
+    }
+}

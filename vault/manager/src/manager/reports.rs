@@ -1,0 +1,121 @@
+//! What the other managers know: the leader who is silent and who is behind, each one its own disk. It is asked for when
+//! somebody looks, so that `coffer status` and the metrics tell the same on every manager. With no leader, who does not
+//! answer here is who is missing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use coffer_core::limits::{LEADER_SILENT_MS, REPORT_KNOWN_FOR, REPORT_PATIENCE};
+use coffer_raft::Standing;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Manager;
+use crate::client::peers::{self, Report};
+
+/// Between two looks for a leader.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// What came of asking a manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Heard {
+    Report(Report),
+    /// It answers a probe, but does not accept this manager as a member.
+    Refusal,
+    Silence,
+}
+
+/// What all of them say, by node ID.
+pub type Answers = BTreeMap<String, Heard>;
+
+/// Asks, and remembers for a moment.
+#[derive(Default)]
+pub struct Reports {
+    /// The latest answers, with their time and the Raft term in which they were requested.
+    newest: tokio::sync::Mutex<Option<(Instant, u64, Arc<Answers>)>>,
+    /// Whether it was waited for a leader in vain.
+    is_leaderless: AtomicBool,
+}
+
+impl Reports {
+    /// What the other managers say now, or said within the last second.
+    pub async fn ask(&self, manager: &Manager) -> Arc<Answers> {
+        // Whoever comes while they are asked waits for the same answers.
+        let mut newest = self.newest.lock().await;
+        let term = manager.consensus().standing().term;
+        if let Some((at, asked_in, answers)) = &*newest
+            && at.elapsed() < REPORT_KNOWN_FOR
+            && *asked_in == term
+        {
+            return Arc::clone(answers);
+        }
+        let answers = Arc::new(ask_all(manager).await);
+        *newest = Some((Instant::now(), term, Arc::clone(&answers)));
+        answers
+    }
+
+    /// Returns once somebody leads, or once nobody does for longer than an election takes. A manager that was just made is
+    /// given the same time for its first state: before that it has nothing to tell.
+    pub async fn leader_or_none(&self, manager: &Manager) {
+        let has_leader = || {
+            let consensus = manager.consensus();
+            consensus.standing().leader.is_some() && consensus.view().state.cluster().is_some()
+        };
+        if has_leader() {
+            self.is_leaderless.store(false, Ordering::Relaxed);
+            return;
+        }
+        if self.is_leaderless.load(Ordering::Relaxed) {
+            return;
+        }
+        let elected = async {
+            while !has_leader() {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let elected = timeout(Duration::from_millis(LEADER_SILENT_MS), elected).await.is_ok();
+        self.is_leaderless.store(!elected, Ordering::Relaxed);
+    }
+}
+
+/// Returns the leader's report, if the leader is another manager and has answered.
+pub fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&'a Report> {
+    let leader = &standing.leader_member()?.node_id;
+    match answers.get(leader)? {
+        // A leader that lost its majority names no leader, but still lists its followers.
+        Heard::Report(report) if !report.followers.is_empty() => Some(report),
+        Heard::Report(_) | Heard::Refusal | Heard::Silence => None,
+    }
+}
+
+/// Adds what only the leader knows: how far each member is, and when it last answered.
+pub fn with_leaders_report(mut standing: Standing, answers: &Answers) -> Standing {
+    let Some(leader) = leaders_report(&standing, answers) else { return standing };
+    standing.last_index = standing.last_index.max(leader.last_index);
+    for member in &mut standing.members {
+        if let Some(known) = leader.followers.get(&member.node_id) {
+            (member.matched, member.silent_millis) = (known.matched, known.silent_ms);
+        }
+    }
+    standing
+}
+
+/// Asks all peers concurrently.
+pub(super) async fn ask_all(manager: &Manager) -> Answers {
+    let asked = manager.peers().into_iter().map(|peer| async move {
+        let heard = timeout(REPORT_PATIENCE, ask(manager, peer.id.as_str())).await;
+        (peer.id.to_string(), heard.unwrap_or(Heard::Silence))
+    });
+    join_all(asked).await.into_iter().collect()
+}
+
+async fn ask(manager: &Manager, node_id: &str) -> Heard {
+    if let Ok(report) = peers::report(manager.dialer(), node_id).await {
+        return Heard::Report(report);
+    }
+    // It may have removed this manager, or belong to a cluster that was forced since.
+    let replies = manager.probe_all(manager.dialer().address_of(node_id), REPORT_PATIENCE).await;
+    if replies.is_empty() { Heard::Silence } else { Heard::Refusal }
+}

@@ -1,0 +1,386 @@
+//! A rotation of the root, as operators ask for it, and its last step.
+
+use coffer_core::cluster::{Cluster, Signer};
+use coffer_core::command::{Action, Refusal};
+use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
+use coffer_core::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
+use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_os::{clock, entropy};
+use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
+use coffer_pki::external::{Wanted, ask_cross};
+use coffer_pki::import::{Import, ImportError, import};
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::leaf::{LIFETIME_MIN_SECS, Role};
+use coffer_pki::root::{RootPlan, issue_printable_root, issue_root};
+use coffer_pki::rotation::{Finish, Generation, Manner, Options, Phase};
+use coffer_pki::token::TokenSecret;
+use coffer_pki::url::{HttpsUrl, UrlError};
+use coffer_raft::View;
+use zeroize::Zeroizing;
+
+use super::admission::IssueError;
+use super::external::{self, ExternalError};
+use super::init::request;
+use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
+
+/// What an operator wants of a rotation.
+#[derive(Default)]
+pub struct RootWanted {
+    /// Otherwise one is made.
+    pub brought: Option<Brought>,
+    /// Who signs by the root that is brought; nobody if the managers do.
+    pub external: Vec<HttpsUrl>,
+    /// How long certificates live from now on, if that changes.
+    pub lifetime_secs: Option<u64>,
+    /// Nodes that are down are waited for, too.
+    pub is_for_all: bool,
+    /// Somebody has the old key.
+    pub is_compromised: bool,
+}
+
+/// A root of the operator's own, in PEM.
+pub struct Brought {
+    pub certificate: String,
+    /// An external CA may keep it to itself.
+    pub key: Option<Zeroizing<String>>,
+}
+
+/// What is brought and does not go together. Texts are Swarm's where Swarm has one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BroughtError {
+    #[error("{0} external CAs are named, at most {EXTERNAL_MAX} are asked")]
+    TooManyCas(usize),
+    #[error(transparent)]
+    Url(#[from] UrlError),
+    #[error("rotating to an external CA requires the external CA's certificate")]
+    NoCertificate,
+    #[error("if a signing CA key is provided, the signing CA cert must also be provided")]
+    KeyAlone,
+    #[error(
+        "a CA certificate without its key needs an external CA that signs by it: bring the key, or name that"
+    )]
+    CertificateAlone,
+}
+
+impl Brought {
+    /// A root with its key or an external CA; `None` for nothing.
+    pub fn parse(
+        certificate: String,
+        key: Zeroizing<String>,
+        is_external: bool,
+    ) -> Result<Option<Self>, BroughtError> {
+        match (certificate.is_empty(), key.is_empty()) {
+            (true, true) if is_external => Err(BroughtError::NoCertificate),
+            (true, true) => Ok(None),
+            (true, false) => Err(BroughtError::KeyAlone),
+            (false, false) => Ok(Some(Self { certificate, key: Some(key) })),
+            (false, true) if is_external => Ok(Some(Self { certificate, key: None })),
+            (false, true) => Err(BroughtError::CertificateAlone),
+        }
+    }
+}
+
+/// Where external CAs are asked, in this order.
+pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, BroughtError> {
+    if urls.len() > EXTERNAL_MAX {
+        return Err(BroughtError::TooManyCas(urls.len()));
+    }
+    Ok(urls.iter().map(|url| HttpsUrl::parse(url)).collect::<Result<_, _>>()?)
+}
+
+/// Why no rotation begins, or ends.
+#[derive(Debug, thiserror::Error)]
+pub enum RootError {
+    #[error(
+        "certificates cannot live for {asked_secs} s: {LIFETIME_MIN_SECS} s to {CERTIFICATE_LIFETIME_SECS_MAX} s can be asked for"
+    )]
+    Lifetime { asked_secs: u64 },
+    #[error(transparent)]
+    Import(#[from] ImportError),
+    /// Swarm's text, and what it is about.
+    #[error("unable to generate a cross-signed certificate for root rotation: {0}")]
+    Cross(#[from] CrossError),
+    #[error("the root's key does not read")]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Root(#[from] coffer_pki::root::RootError),
+    #[error(transparent)]
+    External(#[from] ExternalError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl From<Refusal> for RootError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Call(refusal.into())
+    }
+}
+
+/// A root that is not in the state yet.
+struct NewRoot {
+    certificate: String,
+    key: Option<KeyDocument>,
+}
+
+impl Manager {
+    /// Begins a rotation. The leader does the rest. Gives its ID.
+    pub async fn rotate_root(
+        &self,
+        context: RequestContext,
+        wanted: &RootWanted,
+    ) -> Result<u64, RootError> {
+        self.check_settings(wanted).await?;
+        let mut tries_left = SEAL_TRIES;
+        loop {
+            let begin = self.plan_root(&self.read().await?, wanted).await?;
+            let id = begin.id;
+            let acted =
+                self.act_for(context.clone(), Action::Root(Step::Begin(Box::new(begin)))).await;
+            tries_left -= 1;
+            match acted {
+                Err(CallError::Refused(
+                    Refusal::OldKey | Refusal::Root(RootRefusal::OutOfStep),
+                )) if tries_left > 0 => {}
+                Err(error) => return Err(error.into()),
+                Ok(_) => return Ok(id),
+            }
+        }
+    }
+
+    /// Fails if `rotate_root` would refuse this request now. Changes nothing.
+    pub async fn check_rotation(&self, wanted: &RootWanted) -> Result<(), RootError> {
+        self.check_settings(wanted).await?;
+        self.plan_root(&self.read().await?, wanted).await.map(drop)
+    }
+
+    async fn check_settings(&self, wanted: &RootWanted) -> Result<(), RootError> {
+        let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
+        if let Some(asked_secs) = wanted.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
+            return Err(RootError::Lifetime { asked_secs });
+        }
+        if let Some(brought) = wanted.brought.as_ref().filter(|_| !wanted.external.is_empty()) {
+            self.try_external(&brought.certificate, &wanted.external).await?;
+        }
+        Ok(())
+    }
+
+    async fn plan_root(&self, view: &View, wanted: &RootWanted) -> Result<Begin, RootError> {
+        let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+        let roots = &cluster.roots;
+        if roots.change.is_some() {
+            return Err(Refusal::from(RootRefusal::Running).into());
+        }
+        let next = roots.last_used.0.checked_add(1);
+        let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
+        let new = new_root(cluster, to, wanted)?;
+        let (link, back_link) = if wanted.is_compromised {
+            Default::default()
+        } else {
+            let (link, back_link) = self.cross(cluster, &new)?;
+            let link = if link.is_empty() { self.vouched(cluster, &new).await? } else { link };
+            (link, back_link)
+        };
+        let seal_context = Cluster::root_seal_context(cluster.id, to);
+        let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
+        let manner = if wanted.is_compromised { Manner::Compromised } else { Manner::Careful };
+        Ok(Begin {
+            id: roots.last_rotation.saturating_add(1),
+            to,
+            manner,
+            options: Options { grace_secs: ROOT_GRACE_SECS, is_for_all: wanted.is_for_all },
+            certificate: new.certificate,
+            key,
+            link,
+            back_link,
+            lifetime_secs: wanted.lifetime_secs,
+            external: wanted.external.clone(),
+        })
+    }
+
+    /// Each of the two roots, signed by the other: nothing by one whose key an external CA alone has.
+    fn cross(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
+        let random = entropy::source();
+        let (old_pem, new_pem) = (cluster.root_certificate.as_str(), new.certificate.as_str());
+        let old_key = cluster.root_key.as_ref();
+        let old_key = old_key.map(|_| self.open_root(cluster, cluster.roots.generation));
+        let old_key = old_key.transpose()?;
+        let now_secs = clock::now().secs();
+        let of = |subject_pem, issuer_pem, key: Option<&[u8]>| -> Result<String, RootError> {
+            let Some(key) = key else { return Ok(String::new()) };
+            let key = SigningKey::parse(key, &random)?;
+            let serial = entropy::random();
+            Ok(cross_sign(&CrossPlan { subject_pem, issuer_pem, now_secs, serial }, &key)?)
+        };
+        let link = of(new_pem, old_pem, old_key.as_ref().map(|key| key.expose()))?;
+        let back_link = of(old_pem, new_pem, new.key.as_ref().map(|key| key.expose()))?;
+        Ok((link, back_link))
+    }
+
+    /// The new root, signed by an external CA's that is left. Nothing if that does not sign roots: then nodes have to be told
+    /// in time.
+    async fn vouched(&self, cluster: &Cluster, new: &NewRoot) -> Result<String, RootError> {
+        let own = Signer { external: &cluster.roots.external, ..cluster.signer() };
+        let body = match &new.key {
+            Some(key) => {
+                let random = entropy::source();
+                ask_cross(&new.certificate, &SigningKey::parse(key.expose(), &random)?)
+            }
+            None => None,
+        };
+        let Some(body) = body.filter(|_| !own.external.is_empty()) else {
+            return Ok(String::new());
+        };
+        let vouched = external::vouch(&own, self.tls.as_ref(), &body, &new.certificate).await;
+        Ok(vouched.unwrap_or_default())
+    }
+
+    /// From now on these sign by the root in use; the managers again, if it is nobody and they have its key.
+    pub async fn sign_by(
+        &self,
+        context: RequestContext,
+        external: Vec<HttpsUrl>,
+    ) -> Result<Changed, RootError> {
+        let view = self.read().await?;
+        let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+        if !external.is_empty() {
+            self.try_external(&cluster.root_certificate, &external).await?;
+        }
+        Ok(self.act_for(context, Action::Root(Step::SignBy(external))).await?)
+    }
+
+    /// Has an external CA sign a certificate whose key is thrown away, before anything depends on it.
+    async fn try_external(
+        &self,
+        certificate: &str,
+        external: &[HttpsUrl],
+    ) -> Result<(), RootError> {
+        let view = self.read().await?;
+        let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+        let signer = Signer { certificate, key: None, external, ..cluster.signer() };
+        let own = KeyDocument::generate(&entropy::source())?;
+        let (request, public) = request(&own)?;
+        let (cluster, node, role) = (cluster.id.as_str(), self.node_id(), Role::Worker);
+        let wanted = Wanted { cluster, node: node.as_str(), role };
+        let request = (request.as_bytes(), &public);
+        external::sign(&signer, Some(self.tls.as_ref()), &wanted, request).await?;
+        Ok(())
+    }
+
+    /// Takes the rotation back that goes on. Gives the ID under which that is done.
+    pub async fn abort_root(&self, context: RequestContext) -> Result<u64, CallError> {
+        let view = self.read().await?;
+        let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+        let change = cluster.roots.change.as_ref();
+        let id = change.ok_or_else(|| Refusal::from(RootRefusal::Nothing))?.rotation.id;
+        self.act_for(context, Action::Root(Step::Abort(id))).await?;
+        Ok(id)
+    }
+
+    /// Ends a rotation: the old key goes from the state, and the tokens are other ones if the root is.
+    pub(crate) async fn finish_root(
+        &self,
+        (id, phase): (u64, Phase),
+        finish: Finish,
+    ) -> Result<(), CallError> {
+        let mut tries_left = SEAL_TRIES;
+        loop {
+            let view = self.read().await?;
+            let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
+            let is_changed = finish.signer != cluster.roots.generation;
+            let tokens = is_changed.then(|| Box::new(self.new_tokens(&view, cluster)));
+            tries_left -= 1;
+            match self.act(Action::Root(Step::Finish(id, phase, tokens))).await {
+                Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
+                other => return other.map(drop),
+            }
+        }
+    }
+
+    /// The standing tokens of workers and managers, under the new root.
+    fn new_tokens(&self, view: &View, cluster: &Cluster) -> [Sealed; 2] {
+        [Kind::WorkerToken, Kind::ManagerToken].map(|kind| {
+            let secret = TokenSecret::new(entropy::random());
+            self.seal_new(view, &Cluster::seal_context(cluster.id, kind), secret.expose())
+        })
+    }
+
+    fn seal_new(
+        &self,
+        view: &View,
+        seal_context: &coffer_core::seal::SealContext,
+        value: &[u8],
+    ) -> Sealed {
+        let ring = self.keys.ring();
+        let key = ring.in_use(view.state.key_in_use());
+        seal(key, seal_context, entropy::random(), &Plaintext::new(value.to_vec()))
+    }
+}
+
+fn new_root(
+    cluster: &Cluster,
+    generation: Generation,
+    wanted: &RootWanted,
+) -> Result<NewRoot, RootError> {
+    let random = entropy::source();
+    let now_secs = clock::now().secs();
+    if let Some(Brought { certificate, key }) = &wanted.brought {
+        let current_pem = cluster.root_certificate.as_str();
+        let key_pem = key.as_ref().map(|key| key.as_str());
+        let brought = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };
+        let key = import(&brought, &random)?;
+        return Ok(NewRoot { certificate: certificate.clone(), key });
+    }
+    let document = KeyDocument::generate(&random)?;
+    let key = SigningKey::parse(document.expose(), &random)?;
+    let plan = RootPlan {
+        cluster: cluster.id.as_str(),
+        generation: generation.0,
+        now_secs,
+        serial: entropy::random(),
+    };
+    let is_vouched_outside = cluster.root_key.is_none();
+    let issue = if is_vouched_outside { issue_printable_root } else { issue_root };
+    let certificate = issue(&plan, &key)?;
+    Ok(NewRoot { certificate, key: Some(document) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_is_brought_with_its_key_or_an_external_ca() {
+        for (certificate, key, is_external, expected) in [
+            ("", "", false, Ok(None)),
+            ("", "", true, Err(BroughtError::NoCertificate)),
+            ("", "key", false, Err(BroughtError::KeyAlone)),
+            ("", "key", true, Err(BroughtError::KeyAlone)),
+            ("root", "", false, Err(BroughtError::CertificateAlone)),
+            ("root", "", true, Ok(Some(false))),
+            ("root", "key", false, Ok(Some(true))),
+            ("root", "key", true, Ok(Some(true))),
+        ] {
+            let key = Zeroizing::new(key.to_owned());
+            let brought = Brought::parse(certificate.to_owned(), key, is_external);
+            let has_key = brought.map(|brought| brought.map(|root| root.key.is_some()));
+            assert_eq!(has_key, expected, "{certificate:?}, external: {is_external}");
+        }
+    }
+
+    #[test]
+    fn external_cas_are_few_and_asked_over_tls() {
+        let url = |text: &str| text.to_owned();
+        for (urls, expected) in [
+            (vec![], Ok(0)),
+            (vec![url("https://ca/"); EXTERNAL_MAX], Ok(EXTERNAL_MAX)),
+            (vec![url("https://ca/"); 5], Err(BroughtError::TooManyCas(5))),
+            (vec![url("http://ca/")], Err(UrlError::Scheme.into())),
+        ] {
+            assert_eq!(parse_external_cas(&urls).map(|cas| cas.len()), expected, "{urls:?}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! The managers as Raft and the records describe them, and the check before a demotion.
+
+use std::time::Duration;
+
+use coffer_core::command::Refusal;
+use coffer_core::id::NodeId;
+use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
+use coffer_core::node::KeyPin;
+use coffer_core::roster::{Member, Obstacle, Roster, has_majority};
+use coffer_core::state::State;
+use coffer_raft::Standing;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+
+use super::Manager;
+use super::reports::with_leaders_report;
+use crate::client;
+
+/// The pause before a manager that did not answer is asked again.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Combines Raft's membership with the records.
+pub fn roster(standing: &Standing, state: &State) -> Roster {
+    let members = standing.members.iter().map(|member| Member {
+        raft_id: member.raft_id,
+        addr: member.addr.clone(),
+        keys: member.keys.clone(),
+        is_voter: member.is_voter,
+        is_responsive: Some(member.raft_id) == standing.leader
+            || member.silent_millis.is_some_and(|silent| silent < RESPONSIVE_MS),
+        matched: member.matched,
+    });
+    let staying = standing.members.iter().filter(|member| member.is_voter && !member.is_going);
+    Roster {
+        leader: standing.leader.unwrap_or_default(),
+        last_index: standing.last_index,
+        membership_index: standing.membership_index,
+        next_voters: standing.is_changing.then(|| staying.map(|one| one.raft_id).collect()),
+        members: members.collect(),
+        records: state.recorded_managers(),
+    }
+}
+
+impl Manager {
+    /// Returns the member that may use a peer key, unless this state has applied its removal.
+    pub fn member_with(&self, key: KeyPin, state: &State) -> Option<NodeId> {
+        let (id, raft_id) = self.dialer.peer_with(key)?;
+        (!state.has_removed(id, raft_id)).then_some(id)
+    }
+
+    /// Returns why a node does not have its desired role yet, or `None` if it has.
+    pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
+        let obstacle = |standing: &Standing| {
+            let roster = roster(standing, &self.consensus.view().state);
+            roster.role_obstacle(roster.records.iter().find(|record| record.id == id)?)
+        };
+        // Whether there is an obstacle is known here. Only the leader knows which.
+        obstacle(&self.consensus.standing())?;
+        let answers = self.reports.ask(self).await;
+        obstacle(&with_leaders_report(self.consensus.standing(), &answers))
+    }
+
+    /// Tries a linearizable read, which needs a leader that a majority confirms right now.
+    pub async fn can_read(&self) -> bool {
+        matches!(timeout(HEALTH_READ_TIMEOUT, self.consensus.catch_up()).await, Ok(Ok(_)))
+    }
+
+    /// Refuses to demote a voter unless a majority of the remaining voters answers right now.
+    pub async fn require_quorum_without(&self, id: NodeId) -> Result<(), Refusal> {
+        let mut voters = self.voters();
+        if !voters.contains(&id) {
+            return Ok(());
+        }
+        let state = self.consensus.view().state;
+        let is_staying =
+            |id: &NodeId| state.node(*id).is_some_and(|one| one.seat.demotion.is_none());
+        voters.retain(|voter| *voter != id && is_staying(voter));
+        if voters.is_empty() {
+            return Err(Refusal::LastManager);
+        }
+        let is_enough = |count| has_majority(count, voters.len());
+        let answering = self.answering(&voters, is_enough).await;
+        if is_enough(answering.len()) { Ok(()) } else { Err(Refusal::QuorumLoss) }
+    }
+
+    /// Returns the voters of the newest membership.
+    pub fn voters(&self) -> Vec<NodeId> {
+        let members = self.consensus.standing().members;
+        let voters = members.iter().filter(|member| member.is_voter);
+        voters.filter_map(|member| NodeId::parse(&member.node_id).ok()).collect()
+    }
+
+    /// Calls these managers, and returns those that answered once `is_enough` holds for their
+    /// number, or after the time at which a silent manager counts as down.
+    pub async fn answering(
+        &self,
+        managers: &[NodeId],
+        is_enough: impl Fn(usize) -> bool,
+    ) -> Vec<NodeId> {
+        let mut calls: FuturesUnordered<_> = managers.iter().map(|id| self.reach(*id)).collect();
+        let mut answered = Vec::new();
+        let collecting = async {
+            while !is_enough(answered.len())
+                && let Some(id) = calls.next().await
+            {
+                answered.push(id);
+            }
+        };
+        timeout(Duration::from_millis(MANAGER_SILENT_MS), collecting).await.ok();
+        answered
+    }
+
+    async fn reach(&self, id: NodeId) -> NodeId {
+        while id != self.node_id() && client::peers::hello(&self.dialer, id.as_str()).await.is_err()
+        {
+            sleep(RETRY).await;
+        }
+        id
+    }
+}

@@ -1,0 +1,247 @@
+//! Secrets and configs, as asked for: values are sealed here, and what was asked becomes one command.
+//! Functions named after secrets work on configs, too: `class` says which.
+
+use coffer_core::command::{Action, DestroyVersion, NewObject, NewVersion, Refusal, UpdateObject};
+use coffer_core::driver::Driver;
+use coffer_core::id::{ENTROPY_BYTES, ObjectId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
+use coffer_core::state::State;
+use coffer_core::template::{Template, TemplateError};
+use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
+use coffer_os::entropy;
+use ring::digest;
+
+use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
+
+/// A secret or config to be created.
+pub struct NewSecret {
+    pub name: SecretName,
+    pub labels: Labels,
+    pub limit: VersionLimit,
+    /// Whether its values are filled in for each task.
+    pub is_template: bool,
+    /// Where its values come from, if not from people.
+    pub driver: Option<Driver>,
+    pub value: Plaintext,
+}
+
+/// Who reads new versions at once.
+#[derive(Clone, Copy, Debug)]
+pub enum Readers {
+    All,
+    /// So many tasks of each service, or nobody.
+    First(u8),
+}
+
+/// The next version of a secret or config.
+pub struct NextVersion {
+    pub reference: String,
+    pub value: Plaintext,
+    pub expected: Option<u64>,
+}
+
+/// With a template that does not parse, no task could start. Wherever a value comes from, it is checked here.
+fn check_template(is_template: bool, value: &Plaintext) -> Result<(), TemplateError> {
+    if is_template { Template::parse(value.expose()).map(drop) } else { Ok(()) }
+}
+
+impl Manager {
+    /// Seals the values of new secrets or configs and has them made: all or none.
+    pub async fn create_secrets(
+        &self,
+        context: RequestContext,
+        class: Class,
+        drafts: Vec<NewSecret>,
+    ) -> Result<Changed, CallError> {
+        for draft in &drafts {
+            check_template(draft.is_template, &draft.value)?;
+        }
+        for tries_left in (0..SEAL_TRIES).rev() {
+            let objects = self.seal_first(class, &drafts);
+            match self.act_for(context.clone(), Action::Create(class, objects)).await {
+                Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
+                other => return other,
+            }
+        }
+        Err(Refusal::OldKey.into())
+    }
+
+    fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Vec<NewObject> {
+        let ring = self.keys.ring();
+        let key = ring.in_use(self.consensus.with_state(State::key_in_use));
+        // Drawn with one call of the kernel.
+        let mut drawn = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
+        entropy::fill(drawn.as_flattened_mut());
+        let seal_one = |(draft, drawn): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
+            let (entropy, nonce) = drawn.split_first_chunk().expect("both were drawn");
+            let id = ObjectId::from_entropy(*entropy);
+            let seal_context = self.seal_context(class, id, 1);
+            let nonce = nonce.try_into().expect("the rest is a nonce");
+            let sealed = seal(key, &seal_context, nonce, &draft.value);
+            let NewSecret { name, labels, limit, is_template, driver, .. } = draft;
+            let (name, labels, limit, is_template) =
+                (name.clone(), labels.clone(), *limit, *is_template);
+            let driver = driver.clone();
+            NewObject { id, name, labels, limit, is_template, driver, sealed }
+        };
+        drafts.iter().zip(&drawn).map(seal_one).collect()
+    }
+
+    /// Adds the next version of each: all or none.
+    pub async fn rotate_secrets(
+        &self,
+        context: RequestContext,
+        class: Class,
+        versions: Vec<NextVersion>,
+        readers: Readers,
+        label: Option<VersionLabel>,
+    ) -> Result<Changed, CallError> {
+        for tries_left in (0..SEAL_TRIES).rev() {
+            let view = self.read().await?;
+            if let Some(known) = context.request.and_then(|id| view.state.requests().answer(id)) {
+                // It was done before, whatever became of what it names.
+                return Changed::of(view.state.index(), known.clone());
+            }
+            let sealed =
+                self.seal_next((&view.state, &context), class, &versions, readers, label.as_ref())?;
+            match self.act_for(context.clone(), Action::Rotate(class, sealed)).await {
+                Err(CallError::Refused(late)) if late.is_sealed_too_late() && tries_left > 0 => {}
+                other => return other,
+            }
+        }
+        Err(Refusal::NumberTaken.into())
+    }
+
+    fn seal_next(
+        &self,
+        (state, context): (&State, &RequestContext),
+        class: Class,
+        versions: &[NextVersion],
+        readers: Readers,
+        label: Option<&VersionLabel>,
+    ) -> Result<Vec<NewVersion>, CallError> {
+        let ring = self.keys.ring();
+        let key = ring.in_use(state.key_in_use());
+        let (activate, canary) = match readers {
+            Readers::All => (true, 0),
+            Readers::First(tasks) => (false, tasks),
+        };
+        let rights = self.rights(state, context);
+        let seal_one = |version: &NextVersion| {
+            let object = rights.find_value(state, class, &version.reference)?;
+            check_template(object.is_template, &version.value)?;
+            let (id, number) = (object.id, object.next);
+            let seal_context = self.seal_context(class, id, number);
+            let sealed = seal(key, &seal_context, entropy::random(), &version.value);
+            let (label, expected) = (label.cloned(), version.expected);
+            Ok(NewVersion { id, number, sealed, activate, canary, label, expected })
+        };
+        versions.iter().map(seal_one).collect()
+    }
+
+    /// Whether a value is the one that tasks read now.
+    pub fn is_current(
+        &self,
+        class: Class,
+        object: &Versioned,
+        value: &Plaintext,
+    ) -> Result<bool, ValueError> {
+        let Some(current) = object.current_version() else { return Ok(false) };
+        let opened = self.open_version(class, object.id, current)?;
+        let is_same = have_one_digest(opened.expose(), value.expose());
+        wipe_stack();
+        Ok(is_same)
+    }
+
+    /// The IDs of the objects that references name, among those that the caller may see.
+    async fn find_values(
+        &self,
+        context: &RequestContext,
+        class: Class,
+        references: &[&str],
+    ) -> Result<Vec<ObjectId>, CallError> {
+        let view = self.read().await?;
+        let rights = self.rights(&view.state, context);
+        references.iter().map(|one| Ok(rights.find_value(&view.state, class, one)?.id)).collect()
+    }
+
+    async fn find_value(
+        &self,
+        context: &RequestContext,
+        class: Class,
+        reference: &str,
+    ) -> Result<ObjectId, CallError> {
+        Ok(self.find_values(context, class, &[reference]).await?.pop().expect("one was asked for"))
+    }
+
+    /// Makes other versions current: all or none.
+    pub async fn activate_versions(
+        &self,
+        context: RequestContext,
+        class: Class,
+        targets: Vec<(String, VersionRef)>,
+    ) -> Result<Changed, CallError> {
+        let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
+        let objects = self.find_values(&context, class, &references).await?;
+        let targets = objects.iter().copied().zip(targets.into_iter().map(|one| one.1)).collect();
+        self.change(context, objects, Action::Activate(class, targets)).await
+    }
+
+    /// Makes the previous versions current again: all or none.
+    pub async fn rollback_secrets(
+        &self,
+        context: RequestContext,
+        class: Class,
+        references: &[String],
+    ) -> Result<Changed, CallError> {
+        let references: Vec<_> = references.iter().map(String::as_str).collect();
+        let ids = self.find_values(&context, class, &references).await?;
+        self.change(context, ids.clone(), Action::Rollback(class, ids)).await
+    }
+
+    /// Destroys one version; also from under the tasks that hold it, if it is forced.
+    pub async fn destroy_version(
+        &self,
+        context: RequestContext,
+        class: Class,
+        reference: &str,
+        (number, is_forced): (u32, bool),
+    ) -> Result<Changed, CallError> {
+        let id = self.find_value(&context, class, reference).await?;
+        let one = DestroyVersion { id, number, is_forced };
+        self.change(context, vec![id], Action::DestroyVersion(class, one)).await
+    }
+
+    /// Changes labels or the version limit.
+    pub async fn update_secret(
+        &self,
+        context: RequestContext,
+        class: Class,
+        reference: &str,
+        change: impl FnOnce(ObjectId) -> UpdateObject,
+    ) -> Result<Changed, CallError> {
+        let id = self.find_value(&context, class, reference).await?;
+        self.change(context, vec![id], Action::Update(class, change(id))).await
+    }
+
+    /// Removes a secret or config.
+    pub async fn remove_secret(
+        &self,
+        context: RequestContext,
+        class: Class,
+        reference: &str,
+    ) -> Result<Changed, CallError> {
+        let id = self.find_value(&context, class, reference).await?;
+        self.change(context, vec![id], Action::Remove(class, id)).await
+    }
+}
+
+/// Compares digests, so that the time it takes says nothing of the values. Never a part of its caller, whose own frame `wipe_stack`
+/// does not reach: the end of each value is copied to the stack.
+#[inline(never)]
+fn have_one_digest(one: &[u8], other: &[u8]) -> bool {
+    let digest = |bytes| digest::digest(&digest::SHA256, bytes);
+    digest(one).as_ref() == digest(other).as_ref()
+}

@@ -1,0 +1,136 @@
+//! Services, as asked for: what was asked becomes one command.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use coffer_core::access::{Kind, Verb};
+use coffer_core::command::{Action, TaskChange, UpdateService};
+use coffer_core::id::{NodeId, ServiceId};
+use coffer_core::limits::TASK_CHANGES_MAX;
+use coffer_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
+use coffer_core::task::TaskState;
+use coffer_core::volume::{VolumeReport, refuse_false_volume};
+use coffer_os::entropy;
+
+use super::{CallError, Changed, Manager, RequestContext};
+
+impl Manager {
+    /// Creates a service.
+    pub async fn create_service(
+        &self,
+        context: RequestContext,
+        spec: ServiceSpec,
+    ) -> Result<Changed, CallError> {
+        let spec = spec.checked()?;
+        refuse_false_volume(None, &spec)?;
+        let id = ServiceId::from_entropy(entropy::random());
+        self.act_for(context, Action::CreateService(id, Box::new(spec))).await
+    }
+
+    /// Gives the service another specification, if it is as the caller has seen it.
+    pub async fn update_service(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        expected: Option<u64>,
+        spec: ServiceSpec,
+    ) -> Result<Changed, CallError> {
+        let spec = spec.checked()?;
+        let service = self.find_service(&context, reference).await?;
+        refuse_endless_job(&service, &spec)?;
+        refuse_false_volume(Some(&service.spec), &spec)?;
+        // Only for those who may read its specification.
+        if self.rights_now(context.actor.as_ref()).may(
+            Verb::Read,
+            Kind::Service,
+            service.spec.name.as_str(),
+        ) {
+            refuse_stale_pins(&service, &spec)?;
+        }
+        let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
+        let update = UpdateService { id, expected, spec: Box::new(spec) };
+        self.change(context, vec![id.object()], Action::UpdateService(update)).await
+    }
+
+    /// Gives the service its previous specification back.
+    pub async fn rollback_service(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        expected: Option<u64>,
+    ) -> Result<Changed, CallError> {
+        let service = self.find_service(&context, reference).await?;
+        let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
+        self.change(context, vec![id.object()], Action::RollbackService(id, expected)).await
+    }
+
+    /// Removes the service that the reference names. A volume that is in use has to be forced.
+    pub async fn remove_service(
+        &self,
+        context: RequestContext,
+        reference: &str,
+        is_forced: bool,
+    ) -> Result<Changed, CallError> {
+        let service = self.find_service(&context, reference).await?;
+        let action = Action::RemoveService(service.id);
+        if !is_forced {
+            self.judge(&context, &action).await?;
+            self.consensus.with_state(|state| state.require_unused(&service))?;
+        }
+        self.change(context, vec![service.id.object()], action).await
+    }
+
+    /// Kills the stopping tasks of a service. Returns how many, and the host names of the stock
+    /// engines that have more: those know no such order.
+    pub async fn kill_tasks(
+        &self,
+        context: RequestContext,
+        reference: &str,
+    ) -> Result<(usize, BTreeSet<String>), CallError> {
+        let state = self.read().await?.state;
+        let (mut changes, mut engines) = (Vec::new(), BTreeSet::new());
+        for task in state.stopping_tasks(reference) {
+            match state.node(task.node).filter(|node| node.engine.is_some()) {
+                Some(engine) => drop(engines.insert(engine.hostname.clone())),
+                None => changes.push(TaskChange::Desire(task.id, TaskState::KILL)),
+            }
+        }
+        drop(state);
+        for some in changes.chunks(TASK_CHANGES_MAX) {
+            self.act_for(context.clone(), Action::ChangeTasks(some.to_vec())).await?;
+        }
+        Ok((changes.len(), engines))
+    }
+
+    /// Returns the command that stores a node's report, unless the state has it already.
+    pub async fn volume_news(
+        &self,
+        node: NodeId,
+        report: VolumeReport,
+    ) -> Result<Option<Action>, CallError> {
+        let news = self.read().await?.state.volume_news(node, report);
+        Ok(news.map(|report| Action::ReportVolumes(node, Box::new(report))))
+    }
+
+    /// Stores the `news`, and returns the volumes whose consumers the node may restart now.
+    pub async fn restart_turns(
+        &self,
+        node: NodeId,
+        news: Option<Action>,
+    ) -> Result<Vec<String>, CallError> {
+        if let Some(action) = news {
+            self.act(action).await?;
+        }
+        Ok(self.read().await?.state.restart_turns(node))
+    }
+
+    /// The service as it is now. Whoever is let change it is held to that: root may make it its own meanwhile.
+    async fn find_service(
+        &self,
+        context: &RequestContext,
+        reference: &str,
+    ) -> Result<Arc<Service>, CallError> {
+        let view = self.read().await?;
+        Ok(Arc::clone(self.rights(&view.state, context).find_service(&view.state, reference)?))
+    }
+}

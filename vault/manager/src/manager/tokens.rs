@@ -1,0 +1,125 @@
+//! Join tokens beside the two standing ones, as operators ask for them.
+
+use coffer_core::command::{Action, ObjectKind, Refusal};
+use coffer_core::id::{NodeId, TokenId};
+use coffer_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
+use coffer_core::node::Role;
+use coffer_core::token::{NewToken, Purpose, TokenDigest};
+use coffer_os::entropy;
+use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
+use zeroize::Zeroizing;
+
+use super::{CallError, Changed, Manager, RequestContext};
+
+/// A token that is wanted.
+#[derive(Clone, Debug)]
+pub struct TokenWanted {
+    pub role: Role,
+    pub ttl_secs: Option<u64>,
+    pub uses_max: Option<u32>,
+    /// The node that whoever shows it is again.
+    pub returning: Option<NodeId>,
+}
+
+/// A node that may come back.
+pub struct Reenrolled {
+    pub node: NodeId,
+    pub until_secs: u64,
+    /// For a worker that lost its files.
+    pub token: Option<Zeroizing<String>>,
+}
+
+/// Why there is no new token.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenRefused {
+    #[error(
+        "a token cannot live for {asked_secs} s: 1 s to {TOKEN_TTL_SECS_MAX} s can be asked for, or no end"
+    )]
+    Ttl { asked_secs: u64 },
+    #[error(
+        "a node cannot be let back for {asked_secs} s: 1 s to {REENROLL_SECS_MAX} s can be asked for"
+    )]
+    Return { asked_secs: u64 },
+    #[error("a token of no uses lets nobody in")]
+    Uses,
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl Manager {
+    /// Makes a token. Its text is nowhere else from then on.
+    pub async fn create_token(
+        &self,
+        asked: RequestContext,
+        wanted: TokenWanted,
+    ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
+        let TokenWanted { role, ttl_secs, uses_max, returning } = wanted;
+        if let Some(asked_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
+            return Err(TokenRefused::Ttl { asked_secs });
+        }
+        if uses_max == Some(0) {
+            return Err(TokenRefused::Uses);
+        }
+        let view = self.read().await?;
+        let cluster = view.state.cluster().ok_or_else(|| CallError::from(Refusal::NoCluster))?;
+        let secret = TokenSecret::new(entropy::random());
+        let id = TokenId::from_entropy(entropy::random());
+        let digest = TokenDigest(secret.digest(cluster.id.as_str()));
+        let purpose = Purpose::Join { returning };
+        let new = NewToken { id, role, digest, ttl_secs, uses_max, purpose };
+        self.act_for(asked, Action::CreateToken(new)).await?;
+        let root = RootDigest::of(&cluster.root_certificate);
+        Ok((id, JoinToken { root, secret }.to_text()))
+    }
+
+    /// Lets a node come back for a while, however long its certificate has ended; and a worker also without its files,
+    /// by a token that makes whoever shows it this node.
+    pub async fn reenroll(
+        &self,
+        asked: RequestContext,
+        reference: &str,
+        ttl_secs: u64,
+    ) -> Result<Reenrolled, TokenRefused> {
+        if !(1..=REENROLL_SECS_MAX).contains(&ttl_secs) {
+            return Err(TokenRefused::Return { asked_secs: ttl_secs });
+        }
+        let view = self.read().await?;
+        let node = view.state.find_node(reference).map_err(CallError::from)?;
+        let until_secs = self.now().secs().saturating_add(ttl_secs);
+        self.act_for(asked, Action::Reenroll(node.id, until_secs)).await?;
+        let token = match node.role {
+            // What it had, it has on its disk: without that it is somebody new.
+            Role::Manager => None,
+            Role::Worker => {
+                let (role, ttl_secs, uses_max) = (node.role, Some(ttl_secs), Some(1));
+                let wanted = TokenWanted { role, ttl_secs, uses_max, returning: Some(node.id) };
+                Some(self.create_token(RequestContext::default(), wanted).await?.1)
+            }
+        };
+        Ok(Reenrolled { node: node.id, until_secs, token })
+    }
+
+    /// Asks a node to rotate its key and certificate. Returns once the request is committed; the
+    /// node has a new certificate when `State::is_to_renew` is false for it again.
+    pub async fn request_renewal(
+        &self,
+        context: RequestContext,
+        reference: &str,
+    ) -> Result<Changed, CallError> {
+        let id = self.read().await?.state.find_node(reference)?.id;
+        self.act_for(context, Action::RequestRenewal(id)).await
+    }
+
+    /// Ends the token that the reference names.
+    pub async fn revoke_token(
+        &self,
+        asked: RequestContext,
+        reference: &str,
+    ) -> Result<Changed, CallError> {
+        let view = self.read().await?;
+        let found = view.state.tokens().find(reference);
+        let found = found.map_err(|failed| Refusal::lookup(ObjectKind::Token, reference, failed));
+        let id = found?.id;
+        self.change(asked, vec![id.object()], Action::RevokeToken(id)).await
+    }
+}

@@ -1,0 +1,97 @@
+//! Limits what one caller has in Raft's queue: one expensive command, or many cheap ones. So
+//! another caller's command waits for little, however many calls the first one makes.
+
+use std::time::Duration;
+
+use coffer_core::places::LimitKey;
+use coffer_core::state::COST_MAX;
+use coffer_os::per_key::PerKey;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A command whose caller hung up may still be in the queue. It keeps its place for this long.
+const ABANDONED_COUNTS: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Turns(PerKey<LimitKey, Semaphore>);
+
+/// A command's place in its caller's share of the queue.
+pub(super) struct Turn(Option<OwnedSemaphorePermit>);
+
+impl Turns {
+    /// Waits until the caller's earlier commands leave room for one of this cost.
+    pub(super) async fn take(&self, key: LimitKey, cost: u16) -> Turn {
+        let share = self.0.of(key, || Semaphore::new(COST_MAX.into()));
+        Turn(share.acquire_many_owned(cost.into()).await.ok())
+    }
+}
+
+impl Turn {
+    /// Frees the place at once, because the command has its outcome.
+    pub(super) fn finish(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(permit) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(async move {
+                tokio::time::sleep(ABANDONED_COUNTS).await;
+                drop(permit);
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::access::Caller;
+    use coffer_core::command::Actor;
+    use coffer_core::name::SecretName;
+    use coffer_core::seal::Plaintext;
+    use coffer_core::versioned::Class;
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::manager::{CallError, NewSecret, RequestContext, access};
+    use crate::testing;
+
+    #[tokio::test]
+    async fn commands_that_wait_for_their_turn_count_against_the_memory_budget() {
+        let folder = coffer_testkit::folder();
+        let manager = testing::manager(&folder).await;
+        let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::NOBODY };
+        let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
+        let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
+        let _busy = manager.turns.take(key.unwrap(), COST_MAX).await;
+        let create = |name| {
+            let config = NewSecret {
+                name: SecretName::parse(name).unwrap(),
+                labels: coffer_core::labels::Labels::default(),
+                limit: coffer_core::versioned::VersionLimit::default(),
+                is_template: false,
+                driver: None,
+                value: Plaintext::new(vec![0; 600_000]),
+            };
+            Box::pin(manager.create_secrets(context.clone(), Class::Config, vec![config]))
+        };
+        let mut first = create("first");
+        assert!(first.as_mut().now_or_never().is_none(), "it waits for its turn");
+        assert!(matches!(create("second").now_or_never(), Some(Err(CallError::NoRoom(_)))));
+    }
+
+    #[tokio::test]
+    async fn an_expensive_command_holds_back_its_caller_alone_even_if_it_hangs_up() {
+        let turns = Turns::default();
+        let take = |user, cost| turns.take(LimitKey::User(user), cost).now_or_never();
+        take(1, COST_MAX).unwrap().finish();
+        let expensive = take(1, COST_MAX).unwrap();
+        assert!(take(1, 1).is_none() && take(2, COST_MAX).is_some());
+        drop(expensive);
+        assert!(take(1, 1).is_none());
+        turns.take(LimitKey::User(1), COST_MAX).await.finish();
+    }
+}

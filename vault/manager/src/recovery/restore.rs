@@ -1,0 +1,125 @@
+//! Bringing a cluster back from a backup, with this node as its only manager.
+//!
+//! Everything is made in a draft folder, as when a cluster is founded: until that is renamed, nothing happened.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use coffer_core::cluster::Cluster;
+use coffer_core::id::NodeId;
+use coffer_core::node::Role;
+use coffer_core::recovery::next_epoch;
+use coffer_core::seal::{self, OpenError};
+use coffer_memory::GuardError;
+use coffer_os::{clock, entropy};
+use coffer_raft::adopt;
+use coffer_storage::diskkey::DiskKey;
+use coffer_storage::folder::{Folder, RealFolder};
+use coffer_storage::node::Membership;
+use coffer_storage::peer::PeerKeys;
+
+use super::backup::Contents;
+use crate::manager::admission::{AdmitError, IssueError};
+use crate::manager::init::{
+    identity_from_outside, own_identity, own_member, own_node, remove_draft,
+};
+use crate::manager::{
+    CLUSTER, CallError, DRAFT, Files, Founding, Limits, Locked, LockingError, Manager,
+    ManagerError, RequestContext, SNAPSHOTS,
+};
+
+/// Why no cluster was brought back. Nothing of it is left.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("cannot write the cluster's files")]
+    Io(#[from] io::Error),
+    #[error("no memory for keys")]
+    Memory(#[from] GuardError),
+    #[error("the backup holds no cluster")]
+    NoCluster,
+    #[error("the root's key does not open")]
+    RootKey(#[from] OpenError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    #[error(transparent)]
+    Manager(#[from] ManagerError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The cluster has no key that could sign it.
+    #[error("this node got no certificate")]
+    Certificate(#[source] AdmitError),
+    #[error("the join tokens were not made anew")]
+    Tokens(#[from] AdmitError),
+    #[error("the unlock key was not made anew")]
+    UnlockKey(#[from] LockingError),
+}
+
+/// Brings a cluster back from what was read and checked before.
+/// Returns a pending unlock key if the backup had autolock on.
+pub async fn restore(
+    state_dir: &Path,
+    contents: Contents,
+    founding: Founding,
+    limits: Limits,
+) -> Result<(Manager, Option<Locked>), RestoreError> {
+    remove_draft(state_dir)?;
+    let made = Box::pin(make(state_dir, contents, founding, limits)).await;
+    if made.is_err() {
+        remove_draft(state_dir)?;
+    }
+    made
+}
+
+async fn make(
+    state_dir: &Path,
+    contents: Contents,
+    founding: Founding,
+    limits: Limits,
+) -> Result<(Manager, Option<Locked>), RestoreError> {
+    let Contents { header, keyring, mut view, .. } = contents;
+    let home = RealFolder::open(state_dir)?;
+    let folder = home.folder(DRAFT)?;
+    let membership = Membership {
+        cluster: header.cluster,
+        node: NodeId::from_entropy(entropy::random()),
+        // The entry that comes next is a new leader's own: no manager has its number, and none gets it.
+        raft_id: view.applied_index() + 1,
+        recovery_epoch: next_epoch(header.recovery_epoch, clock::now().secs()),
+    };
+    let cluster = Arc::clone(view.state.cluster().ok_or(RestoreError::NoCluster)?);
+    let signer = cluster.signer();
+    let (issued, credentials) = if let Some(sealed) = signer.key {
+        let key = keyring.key(sealed.epoch).ok_or(OpenError)?;
+        let context = Cluster::root_seal_context(cluster.id, signer.generation);
+        let root_key = seal::open(key, &context, sealed)?;
+        own_identity(&cluster, root_key.expose(), membership.node)?
+    } else {
+        let made = identity_from_outside(&cluster, membership.node).await;
+        made.map_err(RestoreError::Certificate)?
+    };
+    let peer = PeerKeys::generate().map_err(IssueError::Key)?;
+    let node = own_node(membership, &founding, issued, peer.current.pin());
+    let member = own_member(membership, &node);
+    view.state = view.state.alone(node);
+    let view = adopt(view, member);
+    let key = keyring.in_use(view.state.key_in_use());
+    view.write_snapshot(folder.folder(SNAPSHOTS)?, key, membership.cluster)?;
+    drop(view);
+    let disk_key = DiskKey::filled(entropy::fill)?;
+    let files = Files { folder, disk_key, keyring, membership, credentials, peer };
+    files.write()?;
+    let manager = Manager::start(files, limits).await?;
+    manager.consensus().lead().await.map_err(CallError::from)?;
+    // Whoever knew them knew the cluster as it was.
+    manager.rotate_token(RequestContext::default(), Role::Worker).await?;
+    manager.rotate_token(RequestContext::default(), Role::Manager).await?;
+    // The disk must not use the backup's unlock key, which may be lost or stolen. Autolock stays
+    // off until the new key has been shown. A key that was pending in the backup is discarded.
+    manager.set_autolock(RequestContext::default(), false).await?;
+    let locked =
+        manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;
+    home.rename(DRAFT, CLUSTER)?;
+    home.flush()?;
+    Ok((manager, locked))
+}

@@ -1,0 +1,99 @@
+//! A manager's errors as gRPC statuses.
+
+use coffer_audit::code_of;
+use coffer_core::command::{ObjectKind, Refusal};
+use coffer_os::error_chain::chain;
+use coffer_raft::ProposeError;
+use tonic::{Code, Status};
+
+use crate::manager::{AccessError, CallError, JwtLoginError, SetIssuerError, ValueError};
+
+/// Returns the status of a refused command.
+pub fn of_refusal(refusal: &Refusal) -> Status {
+    let code = code_of(refusal);
+    let text = match refusal {
+        // Swarm's text for services differs from the one for secrets.
+        Refusal::NameTaken { kind: ObjectKind::Service, .. } => {
+            format!("name conflicts with an existing object: {refusal}")
+        }
+        _ => refusal.to_string(),
+    };
+    Status::new(code, text)
+}
+
+fn of_propose(error: &ProposeError) -> Status {
+    let code = match error {
+        ProposeError::NoLeader
+        | ProposeError::Busy
+        | ProposeError::Stopped
+        | ProposeError::DiskHangs { .. }
+        | ProposeError::Behind { .. } => Code::Unavailable,
+        ProposeError::Unknown => Code::DeadlineExceeded,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// Returns the status of a failed call.
+pub fn of_manager_call(error: &CallError) -> Status {
+    match error {
+        CallError::Refused(refusal) => of_refusal(refusal),
+        CallError::Propose(error) => of_propose(error),
+        CallError::NoRoom(_) | CallError::DiskFull { .. } => {
+            Status::new(Code::ResourceExhausted, error.to_string())
+        }
+        CallError::Level(error) => Status::new(Code::FailedPrecondition, error.to_string()),
+        CallError::VolumeInUse(error) => Status::new(Code::FailedPrecondition, error.to_string()),
+        CallError::Labels(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Template(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Spec(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Service(error) => Status::new(Code::InvalidArgument, error.to_string()),
+        CallError::Keys(error) => Status::new(Code::Internal, chain(error)),
+    }
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        of_manager_call(&error)
+    }
+}
+
+impl From<JwtLoginError> for Status {
+    fn from(error: JwtLoginError) -> Self {
+        match error {
+            JwtLoginError::Call(error) => error.into(),
+            JwtLoginError::Jwt(_) | JwtLoginError::UnknownIssuer(_) => {
+                Self::permission_denied(error.to_string())
+            }
+            JwtLoginError::NoKeys(_) => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<SetIssuerError> for Status {
+    fn from(error: SetIssuerError) -> Self {
+        match error {
+            SetIssuerError::Call(error) => error.into(),
+            SetIssuerError::Fetch(_) => Self::failed_precondition(format!(
+                "{}. Check --url and --ca; if the managers cannot reach it, give its keys with --keys FILE",
+                chain(&error)
+            )),
+        }
+    }
+}
+
+impl From<AccessError> for Status {
+    fn from(error: AccessError) -> Self {
+        match error {
+            AccessError::Call(error) => error.into(),
+            AccessError::Value(_) | AccessError::Key(_) | AccessError::Issue(_) => {
+                Self::internal(chain(&error))
+            }
+        }
+    }
+}
+
+impl From<ValueError> for Status {
+    fn from(error: ValueError) -> Self {
+        Self::internal(format!("a value of the cluster does not open: {error}"))
+    }
+}

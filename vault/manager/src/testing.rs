@@ -1,0 +1,31 @@
+//! A manager for unit tests.
+
+use std::path::Path;
+
+use coffer_os::disk_space::Space;
+use coffer_storage::log;
+use coffer_testkit::TestFolder;
+
+use crate::manager::{Founding, Limits, Manager, init_cluster};
+
+/// Small limits, with a memory budget of 1 MiB.
+pub(crate) fn limits(path: &Path) -> Limits {
+    let space = Space::watch(path.to_owned()).unwrap();
+    let log =
+        log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, ..log::Options::default() };
+    Limits {
+        memory_budget: 1 << 20,
+        prefix_share: 100,
+        space,
+        log,
+        meters: std::sync::Arc::default(),
+        audit: coffer_audit::Settings::default(),
+    }
+}
+
+/// Creates a cluster of one manager.
+pub(crate) async fn manager(folder: &TestFolder) -> Manager {
+    let founding =
+        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
+    init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap()
+}

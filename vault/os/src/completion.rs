@@ -1,0 +1,56 @@
+//! Work that must not be cancelled halfway. A server drops a request's future when the client
+//! disconnects; a future from here then continues as a task of its own.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+/// Tracks unfinished work, so that a daemon can wait for it before it exits.
+#[derive(Clone, Default)]
+pub struct Completions(watch::Sender<()>);
+
+/// A future that runs to completion, even if it is dropped. Its task-locals stay with it.
+pub struct Uncancellable<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+impl Completions {
+    /// Protects `work` from cancellation. It needs no task unless it is dropped.
+    pub fn protect<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Uncancellable<T> {
+        let unfinished = self.0.subscribe();
+        Uncancellable(Some(Box::pin(async move {
+            let _unfinished = unfinished;
+            work.await
+        })))
+    }
+
+    /// Waits until all protected work has finished.
+    pub async fn finished(&self) {
+        self.0.closed().await;
+    }
+}
+
+impl<T: Send + 'static> Future for Uncancellable<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        // Taken out while it is polled, so that it is not resumed after a panic.
+        let mut work = self.0.take().expect("a future is not polled after it has finished");
+        let polled = work.as_mut().poll(context);
+        self.0 = polled.is_pending().then_some(work);
+        polled
+    }
+}
+
+impl<T: Send + 'static> Drop for Uncancellable<T> {
+    fn drop(&mut self) {
+        // Without a runtime the process is exiting.
+        if let (Some(work), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            runtime.spawn(work);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The machine below: its clock, chance, disk, service manager and sockets, and what a simulation puts in their place.
+
+pub mod address;
+pub mod clock;
+pub mod completion;
+pub mod counters;
+pub mod disk_space;
+pub mod entropy;
+pub mod error_chain;
+pub mod fail_stop;
+pub mod login_user;
+pub mod oom;
+pub mod pace;
+pub mod per_key;
+pub mod poll_limiter;
+pub mod port_holder;
+pub mod rootless;
+pub mod side_runtime;
+pub mod simulation;
+pub mod state_dir;
+pub mod systemd;
+pub mod throttle;
+
+use coffer_core::limits::HOST_BYTES_MAX;
+use coffer_core::places;
+
+/// The user whom another one is counted as, by this host's ranges of user IDs.
+pub fn counted_as(uid: u32) -> u32 {
+    let ranges = std::fs::read_to_string("/etc/subuid").unwrap_or_default();
+    places::counted_as(&ranges, uid)
+}
+
+/// The host's name as others take it: the kernel allows any bytes.
+pub fn hostname() -> String {
+    if let Some(simulation) = simulation::simulation() {
+        return simulation.hostname();
+    }
+    let own = rustix::system::uname();
+    let plain = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '-' };
+    let name: String = own.nodename().to_bytes().iter().take(HOST_BYTES_MAX).map(plain).collect();
+    if name.is_empty() { "localhost".to_owned() } else { name }
+}

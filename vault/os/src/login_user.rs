@@ -1,0 +1,66 @@
+//! Finds the user who logged in, behind a process that may have become root since.
+
+use std::fs;
+use std::sync::Arc;
+
+use coffer_core::attribution::Note;
+use zeroize::Zeroizing;
+
+/// Returns the name of a local caller's login user, or nothing if that is root or unknown.
+///
+/// The kernel's login ID survives `sudo` and `su`. Where no login has set it, root's `SUDO_UID`
+/// is trusted, since root could forge either. Any other caller is recorded as itself, because a
+/// process without a login ID can choose one.
+pub fn of(pid: Option<i32>, uid: u32) -> Option<Arc<str>> {
+    let login_id = || fs::read_to_string(format!("/proc/{}/loginuid", pid?)).ok()?.parse().ok();
+    let by_sudo = || sudo_uid(&Zeroizing::new(fs::read(format!("/proc/{}/environ", pid?)).ok()?));
+    let is_user = |id: &u32| ![0, u32::MAX].contains(id);
+    let user = if uid == 0 { login_id().filter(is_user).or_else(by_sudo) } else { Some(uid) };
+    let user = user.filter(is_user)?;
+    // A directory service could block the caller, so its users are recorded by number.
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    Some(
+        name_in(&users, user)
+            .map_or_else(|| user.to_string().into(), |name| Note::new(name).as_str().into()),
+    )
+}
+
+fn sudo_uid(environment: &[u8]) -> Option<u32> {
+    let value =
+        environment.split(|byte| *byte == 0).find_map(|one| one.strip_prefix(b"SUDO_UID="))?;
+    str::from_utf8(value).ok()?.parse().ok()
+}
+
+fn name_in(users: &str, uid: u32) -> Option<&str> {
+    users.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse() == Ok(uid)).then_some(name)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn a_caller_other_than_root_cannot_choose_its_login_user() {
+        let script = "printf 4000000001 >/proc/self/loginuid; echo; read _";
+        let mut shell = Command::new("sh");
+        let shell = shell.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut shell = shell.spawn().unwrap();
+        shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        assert_eq!(of(Some(shell.id().cast_signed()), 4_000_000_002), Some("4000000002".into()));
+        shell.wait().unwrap();
+    }
+
+    #[test]
+    fn users_are_found_by_number() {
+        let users = "root:x:0:0::/root:/bin/sh\nlea:x:1000:7::/:/bin/sh\n";
+        assert_eq!([1000, 7].map(|uid| name_in(users, uid)), [Some("lea"), None]);
+        assert_eq!(sudo_uid(b"A=SUDO_UID=1\0SUDO_UID=1000\0"), Some(1000));
+    }
+}

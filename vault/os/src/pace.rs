@@ -1,0 +1,230 @@
+//! Charges each caller for the CPU time of its calls.
+//!
+//! A runtime serves its queue in order, so a caller with a thousand calls would have a thousand
+//! turns for each turn of another. Instead, a caller that has used its share rests, and whoever
+//! waits behind it runs at once. A caller whose steps are long, such as those of a large list, is
+//! also moved off the runtime's threads for a while: others would wait for one at each of theirs.
+
+use std::cell::Cell;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use coffer_core::places::LimitKey;
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, block_in_place};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::per_key::PerKey;
+
+/// The unused time that a caller can save up.
+const BURST: Duration = Duration::from_millis(2);
+/// A step that takes this much CPU time marks its caller as slow for `SLOW_FOR`.
+const LONG_STEP: Duration = Duration::from_millis(5);
+const SLOW_FOR: Duration = Duration::from_secs(5);
+
+/// The paces of the callers that have calls in progress, or are slow.
+pub struct Paces {
+    by_caller: PerKey<LimitKey, Mutex<Account>>,
+    /// The threads that the callers share.
+    threads: u32,
+}
+
+struct Account {
+    /// When the caller will have paid for its work so far.
+    paid_at: Instant,
+    is_slow: bool,
+    /// Its steps that are running.
+    running: u32,
+    /// Its steps wait in this line. If all of them watched the clock, each step would wake all.
+    line: Arc<Semaphore>,
+}
+
+impl Account {
+    /// Returns when to look again, unless a step may begin now.
+    fn blocked_until(&self, threads: u32) -> Option<Instant> {
+        let now = Instant::now();
+        if self.paid_at > now + BURST {
+            return Some(self.paid_at);
+        }
+        (self.is_slow && self.running >= threads).then(|| now + BURST)
+    }
+}
+
+/// Returns once this is the first in the caller's line, and a step may begin.
+async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
+    let line = Arc::clone(&account.lock().line);
+    let _first = line.acquire().await;
+    let blocked_until = || account.lock().blocked_until(threads);
+    while let Some(until) = blocked_until() {
+        sleep_until(until).await;
+    }
+}
+
+/// Polls one call or one stream at its caller's pace.
+pub struct Pace {
+    account: Arc<Mutex<Account>>,
+    threads: u32,
+    /// A task of its own, so that a stream which is not polled does not hold up the line.
+    rest: Option<JoinHandle<()>>,
+}
+
+impl Paces {
+    pub fn new(threads: usize) -> Self {
+        Self { by_caller: PerKey::default(), threads: u32::try_from(threads).unwrap_or(1) }
+    }
+
+    pub fn of(&self, key: LimitKey) -> Pace {
+        let new = || {
+            let (paid_at, line) = (Instant::now(), Arc::new(Semaphore::new(1)));
+            Mutex::new(Account { paid_at, is_slow: false, running: 0, line })
+        };
+        Pace { account: self.by_caller.of(key, new), threads: self.threads, rest: None }
+    }
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+impl Pace {
+    /// Runs a future at this pace.
+    pub async fn run<T>(mut self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        std::future::poll_fn(|context| self.poll(context, |context| work.as_mut().poll(context)))
+            .await
+    }
+
+    /// Does one step of work, once the caller has paid for its earlier ones.
+    pub fn poll<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        step: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        thread_local!(static IS_CHARGING: Cell<bool> = const { Cell::new(false) });
+        // Docker's API makes calls within its own, and they are paid for once.
+        if IS_CHARGING.get() {
+            return step(context);
+        }
+        let is_slow = ready!(self.poll_turn(context));
+        let (start, cpu_before) = (Instant::now(), thread_cpu_time());
+        let step = || if is_slow { block_in_place(|| step(context)) } else { step(context) };
+        IS_CHARGING.set(true);
+        let polled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(step));
+        IS_CHARGING.set(false);
+        self.pay(start, cpu_before);
+        polled.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Waits until a step may begin, and returns whether the caller is slow.
+    fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        loop {
+            let waited = self.rest.as_mut().map(|rest| Pin::new(rest).poll(context));
+            let waited = ready!(waited.unwrap_or(Poll::Ready(Ok(()))));
+            self.rest = None;
+            if waited.is_err() {
+                // The runtime is shutting down.
+                return Poll::Pending;
+            }
+            let mut account = self.account.lock();
+            if account.blocked_until(self.threads).is_none() {
+                account.running += 1;
+                account.paid_at = account.paid_at.max(Instant::now());
+                return Poll::Ready(account.is_slow);
+            }
+            drop(account);
+            self.rest = Some(tokio::spawn(wait_in_line(Arc::clone(&self.account), self.threads)));
+        }
+    }
+
+    /// A caller gets three quarters of the threads' time, and a third for long steps.
+    fn pay(&self, start: Instant, cpu_before: Duration) {
+        let took = start.elapsed();
+        let is_long =
+            took >= LONG_STEP && thread_cpu_time().saturating_sub(cpu_before) >= LONG_STEP;
+        let mut account = self.account.lock();
+        account.running -= 1;
+        account.paid_at += if is_long { took * 3 } else { took * 4 / 3 } / self.threads;
+        // A runtime of one thread cannot give its work to another.
+        if is_long
+            && !account.is_slow
+            && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
+        {
+            account.is_slow = true;
+            // This also keeps the account while the caller has no call in progress.
+            let account = Arc::clone(&self.account);
+            tokio::spawn(async move {
+                sleep(SLOW_FOR).await;
+                account.lock().is_slow = false;
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    fn spin(time: Duration) {
+        let end = thread_cpu_time() + time;
+        while thread_cpu_time() < end {}
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn after_a_long_step_a_caller_no_longer_holds_the_thread_of_others() {
+        let paces = Paces::new(1);
+        tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
+        // This step ends only once another caller's has run.
+        let other = paces.of(LimitKey::User(2));
+        let send = |done: std::sync::mpsc::Sender<()>| async move { done.send(()) };
+        let wait = async move {
+            let (done, finished) = std::sync::mpsc::channel();
+            tokio::spawn(other.run(send(done)));
+            finished.recv_timeout(Duration::from_mins(1))
+        };
+        assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn the_waiting_steps_of_a_caller_are_not_all_woken_for_each_one() {
+        let (paces, polls) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
+        let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
+        futures_util::future::join_all((0..100).map(start)).await;
+        let polls = polls.load(Ordering::Relaxed);
+        assert!(polls < 1_000, "{polls} polls");
+    }
+
+    async fn count_polls(mut pace: Pace, polls: Arc<AtomicUsize>) {
+        let polled = std::future::poll_fn(|context| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            pace.poll(context, sleep_step)
+        });
+        polled.await;
+    }
+
+    fn sleep_step(_: &mut Context<'_>) -> Poll<()> {
+        std::thread::sleep(5 * BURST);
+        Poll::Ready(())
+    }
+
+    #[tokio::test]
+    async fn a_caller_with_many_calls_does_not_keep_another_waiting_for_all_of_them() {
+        let (paces, done) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
+        let call = async |done: Arc<AtomicUsize>| {
+            std::thread::sleep(5 * BURST);
+            done.fetch_add(1, Ordering::Relaxed);
+        };
+        for _ in 0..100 {
+            tokio::spawn(paces.of(LimitKey::User(1)).run(call(Arc::clone(&done))));
+        }
+        let other = paces.of(LimitKey::User(2)).run(async move { done.load(Ordering::Relaxed) });
+        let before = tokio::spawn(other).await.unwrap();
+        assert!(before < 100, "it ran after {before} calls");
+    }
+}

@@ -1,0 +1,27 @@
+//! One shared value for each caller or team, for as long as somebody uses it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+pub struct PerKey<K, V>(Mutex<BTreeMap<K, Weak<V>>>);
+
+impl<K, V> Default for PerKey<K, V> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Ord, V> PerKey<K, V> {
+    /// Returns the value that is in use for a key, or else a new one.
+    pub fn of(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+        let mut values = self.0.lock();
+        values.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            values.retain(|_, value| value.strong_count() > 0);
+            let value = Arc::new(create());
+            values.insert(key, Arc::downgrade(&value));
+            value
+        })
+    }
+}

@@ -1,0 +1,24 @@
+//! Who has a port that this daemon wants. The kernel shows other users' processes to root alone.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use coffer_core::listeners::in_the_way;
+
+/// The process that listens there, and its name.
+pub fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
+    let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());
+    let sockets = tables.iter().flat_map(|table| in_the_way(table, addr));
+    let sockets: Vec<PathBuf> = sockets.map(|one| format!("socket:[{one}]").into()).collect();
+    let has_one = |pid: &u32| {
+        let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        let mut links = open.filter_map(|entry| fs::read_link(entry.path()).ok());
+        links.any(|link| sockets.contains(&link))
+    };
+    let all = fs::read_dir("/proc").ok()?.flatten();
+    let mut pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let pid = pids.find(has_one)?;
+    Some((pid, fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned()))
+}

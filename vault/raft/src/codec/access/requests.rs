@@ -1,0 +1,90 @@
+//! Requests for a role, and their steps.
+
+use coffer_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
+use coffer_core::attribution::Note;
+use coffer_core::id::ObjectId;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored::{self, access_request_step};
+
+use super::subject_from;
+use crate::codec::{CodecError, needed};
+
+/// Verdicts, with their numbers on disk.
+const VERDICTS: [(Verdict, u32); 3] =
+    [(Verdict::Approved, 1), (Verdict::Denied, 2), (Verdict::Withdrawn, 3)];
+
+pub(super) fn step_to(step: &RequestStep) -> stored::AccessRequestStep {
+    let (id, step) = match step {
+        RequestStep::Open(id, wanted) => (id, access_request_step::Step::Open(wanted_to(wanted))),
+        RequestStep::Close(id, decision) => {
+            (id, access_request_step::Step::Close(decision_to(decision)))
+        }
+    };
+    stored::AccessRequestStep { id: id.to_string(), step: Some(step) }
+}
+
+pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestStep, CodecError> {
+    let id = ObjectId::parse(&step.id)?;
+    Ok(match step.step.ok_or(CodecError::UnknownAction)? {
+        access_request_step::Step::Open(wanted) => RequestStep::Open(id, wanted_from(wanted)?),
+        access_request_step::Step::Close(decision) => {
+            RequestStep::Close(id, decision_from(decision)?)
+        }
+    })
+}
+
+pub(super) fn request_to(request: &AccessRequest) -> stored::AccessRequest {
+    stored::AccessRequest {
+        id: request.id.to_string(),
+        requester: request.requester.to_string(),
+        wanted: Some(wanted_to(&request.wanted)),
+        until: request.until.nanos(),
+        decision: request.decision.as_ref().map(decision_to),
+    }
+}
+
+pub(in crate::codec) fn request_from(
+    request: stored::AccessRequest,
+) -> Result<AccessRequest, CodecError> {
+    Ok(AccessRequest {
+        id: ObjectId::parse(&request.id)?,
+        requester: ObjectId::parse(&request.requester)?,
+        wanted: wanted_from(needed("wanted role", request.wanted)?)?,
+        until: Timestamp::from_nanos(request.until),
+        decision: request.decision.map(decision_from).transpose()?,
+    })
+}
+
+fn wanted_to(wanted: &Wanted) -> stored::WantedRole {
+    stored::WantedRole {
+        subject: wanted.subject.to_string(),
+        role: wanted.role.to_string(),
+        names: wanted.names.to_string(),
+        lasts_secs: wanted.lasts_secs,
+        reason: wanted.reason.as_str().to_owned(),
+    }
+}
+
+fn wanted_from(wanted: stored::WantedRole) -> Result<Wanted, CodecError> {
+    Ok(Wanted {
+        subject: subject_from(&wanted.subject)?,
+        role: Role::parse(&wanted.role).map_err(|_| CodecError::Range { field: "role" })?,
+        names: Names::parse(&wanted.names).map_err(|_| CodecError::Range { field: "names" })?,
+        lasts_secs: wanted.lasts_secs,
+        reason: Note::new(&wanted.reason),
+    })
+}
+
+fn decision_to(decision: &Decision) -> stored::Decision {
+    let found = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
+    let by = decision.by.as_ref().map(ToString::to_string);
+    stored::Decision { verdict: found.expect("every verdict has a number").1, by }
+}
+
+fn decision_from(decision: stored::Decision) -> Result<Decision, CodecError> {
+    let found = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
+    Ok(Decision {
+        verdict: found.ok_or(CodecError::Range { field: "verdict" })?.0,
+        by: decision.by.as_deref().map(subject_from).transpose()?,
+    })
+}

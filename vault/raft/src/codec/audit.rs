@@ -1,0 +1,138 @@
+//! The heads of the audit: in commands, and in the cluster's record.
+
+use coffer_core::audit::{Chain, Finding, Head, Heads, Log, Loss, Published, Report, Step};
+use coffer_core::id::NodeId;
+use coffer_core::time::Timestamp;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
+
+use super::CodecError;
+use super::common::{sealed_from, sealed_to};
+
+pub(super) fn step_to(step: &Step) -> Stored {
+    match step {
+        Step::SetKey(key) => Stored::SetAuditKey(sealed_to(key)),
+        Step::Publish { node, keep_secs, reports } => Stored::PublishAudit(stored::AuditManager {
+            node: node.to_string(),
+            keep_secs: *keep_secs,
+            chains: reports.iter().map(report_to).collect(),
+            ..stored::AuditManager::default()
+        }),
+    }
+}
+
+pub(super) fn publish_from(one: stored::AuditManager) -> Result<Step, CodecError> {
+    let (node, reports) = (NodeId::parse(&one.node)?, Box::new(reports_from(&one.chains)?));
+    Ok(Step::Publish { node, keep_secs: one.keep_secs, reports })
+}
+
+/// Nothing while there is nothing to say: a cluster of an earlier level keeps its bytes.
+pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
+    let chain = |chain: &Chain| report_to(&Report { chain: *chain, earlier: Head::default() });
+    let managers = heads.managers.iter().map(|(node, one)| stored::AuditManager {
+        node: node.to_string(),
+        keep_secs: one.keep_secs,
+        chains: one.chains.iter().map(chain).collect(),
+        raft_id: one.raft_id,
+        at: one.at.nanos(),
+    });
+    (*heads != Heads::default()).then(|| stored::AuditHeads {
+        key: heads.key.as_ref().map(sealed_to),
+        managers: managers.collect(),
+        findings: heads.findings.iter().map(finding_to).collect(),
+    })
+}
+
+pub(super) fn heads_from(heads: stored::AuditHeads) -> Result<Heads, CodecError> {
+    let managers = heads.managers.into_iter().map(|one| {
+        let stored::AuditManager { node, keep_secs, chains, raft_id, at } = one;
+        let chains = reports_from(&chains)?.map(|report| report.chain);
+        let at = Timestamp::from_nanos(at);
+        Ok((NodeId::parse(&node)?, Published { raft_id, at, keep_secs, chains }))
+    });
+    Ok(Heads {
+        key: heads.key.map(|key| sealed_from(Some(key))).transpose()?,
+        managers: managers.collect::<Result<_, CodecError>>()?,
+        findings: heads.findings.into_iter().map(finding_from).collect::<Result<_, _>>()?,
+    })
+}
+
+pub fn report_to(Report { chain, earlier }: &Report) -> stored::AuditChain {
+    stored::AuditChain {
+        first: chain.first,
+        first_at: chain.first_at.nanos(),
+        last: chain.head.number,
+        digest: chain.head.digest.to_vec(),
+        broken_at: chain.broken_at,
+        earlier: earlier.number,
+        earlier_digest: earlier.digest.to_vec(),
+    }
+}
+
+pub fn report_from(one: &stored::AuditChain) -> Option<Report> {
+    let head = |number, digest: &[u8]| Some(Head { number, digest: digest.try_into().ok()? });
+    let chain = Chain {
+        first: one.first,
+        first_at: Timestamp::from_nanos(one.first_at),
+        head: head(one.last, &one.digest)?,
+        broken_at: one.broken_at,
+    };
+    Some(Report { chain, earlier: head(one.earlier, &one.earlier_digest)? })
+}
+
+fn reports_from(all: &[stored::AuditChain]) -> Result<[Report; 3], CodecError> {
+    let reports: Option<Vec<Report>> = all.iter().map(report_from).collect();
+    reports.and_then(|all| all.try_into().ok()).ok_or(CodecError::Range { field: "chains" })
+}
+
+fn finding_to(finding: &Finding) -> stored::AuditFinding {
+    let (loss, number) = match finding.loss {
+        Loss::Cut(number) => (1, number),
+        Loss::Rewritten(number) => (2, number),
+        Loss::Dropped(number) => (3, number),
+    };
+    let (node, hostname) = (finding.node.to_string(), finding.hostname.clone());
+    let (log, at) = (finding.log.name().to_owned(), finding.at.nanos());
+    stored::AuditFinding { node, hostname, log, loss, number, at }
+}
+
+fn finding_from(one: stored::AuditFinding) -> Result<Finding, CodecError> {
+    let loss = match one.loss {
+        1 => Loss::Cut(one.number),
+        2 => Loss::Rewritten(one.number),
+        3 => Loss::Dropped(one.number),
+        _ => return Err(CodecError::Range { field: "loss" }),
+    };
+    let log = Log::parse(&one.log).ok_or(CodecError::Range { field: "log" })?;
+    let (node, at) = (NodeId::parse(&one.node)?, Timestamp::from_nanos(one.at));
+    Ok(Finding { node, hostname: one.hostname, log, loss, at })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn heads_read_as_they_were_written() {
+        let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::from_nanos(9));
+        let head = Head { number: 5, digest: [2; 32] };
+        let chain = Chain { first: 3, first_at: at, head, broken_at: 4 };
+        let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at };
+        let heads = Heads {
+            key: None,
+            managers: [(node, Published { raft_id: 6, at, keep_secs: 7, chains: [chain; 3] })]
+                .into(),
+            findings: [Loss::Cut(1), Loss::Rewritten(2), Loss::Dropped(3)].map(finding).into(),
+        };
+        let stored = heads_to(&heads).unwrap();
+        coffer_testkit::assert_golden("audit-heads", &stored.encode_to_vec());
+        assert_eq!(heads_from(stored).unwrap(), heads);
+        let reports = Box::new([Report { chain, earlier: Head { number: 4, digest: [8; 32] } }; 3]);
+        let step = Step::Publish { node, keep_secs: 7, reports };
+        let Stored::PublishAudit(stored) = step_to(&step) else { panic!("another command") };
+        coffer_testkit::assert_golden("audit-publish", &stored.encode_to_vec());
+        assert_eq!(publish_from(stored).unwrap(), step);
+    }
+}

@@ -1,0 +1,509 @@
+//! Commands: what the log holds.
+
+use std::sync::Arc;
+
+use coffer_core::access::Caller;
+use coffer_core::attribution::Note;
+use coffer_core::audit::Step as AuditStep;
+use coffer_core::command::{
+    Action, Actor, Command, CreateCluster, DestroyVersion, NewObject, NewVersion, RaiseLevel,
+    Resealed, SealedAt, TaskChange, TaskReport, UpdateObject, UseEpoch,
+};
+use coffer_core::feature::{Level, needed_to_apply};
+use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::request::RequestId;
+use coffer_core::seal::{Epoch, Kind, Sealed};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
+use coffer_pki::client::Holder;
+use coffer_pki::rotation::Generation;
+use coffer_proto::stored;
+use coffer_proto::stored::command::Action as Stored;
+
+use super::common::{
+    canary_from, class_from, class_to, driver_from, driver_to, held_from, held_to, role_from,
+    sealed_from, sealed_to, state_from, status_from, status_to, versions_from, versions_to,
+};
+use super::node::{self, needed_node, node_from, node_to};
+use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
+use super::{
+    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
+    needed, root, seat, service, token,
+};
+
+pub(crate) fn to_stored(command: &Command) -> stored::Command {
+    stored::Command {
+        at: command.at.nanos(),
+        request: command.request.map_or_else(Vec::new, |RequestId(id)| id.to_vec()),
+        actor: command.actor.as_ref().map(actor_to),
+        level: level_to(needed_to_apply(&command.action)),
+        action: Some(action_to(&command.action)),
+    }
+}
+
+fn actor_to(actor: &Actor) -> stored::Actor {
+    let client = actor.client.as_deref();
+    stored::Actor {
+        uid: actor.uid,
+        pid: actor.pid,
+        call: u32::from(actor.call),
+        node: actor.node.map_or_else(String::new, |node| node.to_string()),
+        caller: caller_to(actor.caller),
+        client: client.map_or_else(String::new, |client| client.name().to_owned()),
+        serial: client.map_or_else(Vec::new, |client| client.serial().to_vec()),
+        key: actor.key.map_or_else(Vec::new, |key| key.bytes().to_vec()),
+        address: actor.address.map_or_else(String::new, |address| address.to_string()),
+        note: actor.note.as_str().to_owned(),
+        login_user: actor.login_user.as_deref().unwrap_or_default().to_owned(),
+    }
+}
+
+fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
+    let stored::Actor {
+        uid,
+        pid,
+        call,
+        node,
+        caller,
+        client,
+        serial,
+        key,
+        address,
+        note,
+        login_user,
+    } = actor;
+    let is_remote = !client.is_empty() || !serial.is_empty();
+    Ok(Actor {
+        uid,
+        pid,
+        call: call.try_into().map_err(|_| CodecError::Range { field: "call" })?,
+        node: (!node.is_empty()).then(|| NodeId::parse(&node)).transpose()?,
+        caller: caller_from(caller),
+        client: is_remote.then(|| Arc::new(Holder::new(&client, &serial))),
+        key: (!key.is_empty()).then(|| access::key_from(&key)).transpose()?,
+        address: address.parse().ok(),
+        note: Note::new(&note),
+        login_user: (!login_user.is_empty()).then(|| Note::new(&login_user).as_str().into()),
+    })
+}
+
+fn caller_to(caller: Option<Caller>) -> u32 {
+    match caller {
+        Some(Caller::Operator) => 1,
+        Some(Caller::Root) => 2,
+        Some(Caller::Owner) => 3,
+        Some(Caller::Remote) => 4,
+        Some(Caller::Manager | Caller::Worker | Caller::Certified | Caller::Stranger) | None => 0,
+    }
+}
+
+/// An unknown number has no rights.
+fn caller_from(number: u32) -> Option<Caller> {
+    match number {
+        1 => Some(Caller::Operator),
+        2 => Some(Caller::Root),
+        3 => Some(Caller::Owner),
+        4 => Some(Caller::Remote),
+        _ => None,
+    }
+}
+
+fn action_to(action: &Action) -> Stored {
+    match action {
+        Action::CreateCluster(first) => Stored::CreateCluster(stored::CreateCluster {
+            cluster: Some(cluster_to(&first.cluster)),
+            node: Some(node_to(&first.node)),
+        }),
+        Action::Create(class, objects) => Stored::Create(stored::CreateValues {
+            class: class_to(*class),
+            values: objects.iter().map(new_object_to).collect(),
+        }),
+        Action::Remove(class, id) => {
+            Stored::Remove(stored::OneValue { class: class_to(*class), id: id.to_string() })
+        }
+        Action::Rotate(class, versions) => Stored::Rotate(stored::Rotate {
+            class: class_to(*class),
+            versions: versions.iter().map(new_version_to).collect(),
+        }),
+        Action::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
+        Action::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
+        Action::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
+        Action::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
+        Action::Update(class, update) => Stored::Update(update_to(*class, update)),
+        Action::CreateService(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
+        Action::UpdateService(update) => Stored::UpdateService(service::update_to(update)),
+        Action::RollbackService(id, seen) => service::rollback_to(*id, *seen),
+        Action::RemoveService(id) => Stored::RemoveService(id.to_string()),
+        Action::ChangeTasks(changes) => Stored::ChangeTasks(stored::ChangeTasks {
+            changes: changes.iter().map(change_to).collect(),
+        }),
+        Action::ReportTasks(node, reports) => Stored::ReportTasks(stored::ReportTasks {
+            node: node.to_string(),
+            reports: reports.iter().map(report_to).collect(),
+        }),
+        Action::ReportVolumes(id, it) => Stored::ReportVolumes(delivery::volumes_to(*id, it)),
+        Action::WantEpochAfter(epoch) => Stored::WantEpochAfter(epoch.0),
+        Action::UseEpoch(next) => use_epoch_to(next),
+        Action::DropEpochsBefore(epoch) => Stored::DropEpochsBefore(epoch.0),
+        Action::Reseal(values) => {
+            Stored::Reseal(stored::Reseal { values: values.iter().map(resealed_to).collect() })
+        }
+        Action::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
+        Action::AdmitNode(node) => Stored::AdmitNode(node_to(node)),
+        Action::RenewNode(id, issued, proven) => node::renewal_to(*id, issued, *proven),
+        Action::EndFormerKeys(id, pin) => Stored::EndFormerKeys(node::proven_to(*id, *pin)),
+        Action::PlaceManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
+        Action::DescribeNode(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
+        Action::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
+        Action::Reenroll(id, until_secs) => Stored::LetReturn(node::return_to(*id, *until_secs)),
+        Action::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
+        Action::UpdateNode(update) => Stored::UpdateNode(node::update_to(update)),
+        Action::ConfirmNode(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
+        Action::RemoveNode(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
+        Action::ForceNewCluster(id) => Stored::StandAlone(id.to_string()),
+        Action::ReportNodes(reports) => Stored::ReportNodes(node::reports_to(reports)),
+        Action::RotateToken(role, sealed) => Stored::RotateToken(node::token_to(*role, sealed)),
+        Action::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
+        Action::RedeemTicket(redeem) => Stored::RedeemTicket(token::redeem_to(redeem)),
+        Action::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
+        Action::Audit(step) => audit::step_to(step),
+        Action::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
+        Action::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
+        Action::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(unlock_key_to(key)),
+        Action::Configure(change) => Stored::Configure(super::settings::change_to(change)),
+        Action::Backup(step) => backup::step_to(step),
+        Action::Root(step) => Stored::Root(root::step_to(step)),
+        Action::Access(step) => Stored::Access(access::step_to(step)),
+        Action::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
+        Action::Read(versions) => Stored::Read(versions_to(versions)),
+    }
+}
+
+fn rollback_to(class: Class, ids: &[ObjectId]) -> stored::Rollback {
+    stored::Rollback { class: class_to(class), ids: ids.iter().map(ObjectId::to_string).collect() }
+}
+
+fn rollback_from(rollback: stored::Rollback) -> Result<Action, CodecError> {
+    let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
+    Ok(Action::Rollback(class_from(rollback.class)?, ids))
+}
+
+fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
+    let (node, report) = delivery::volumes_from(volumes)?;
+    Ok(Action::ReportVolumes(node, Box::new(report)))
+}
+
+fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
+    let DestroyVersion { id, number, is_forced } = one;
+    let (class, id) = (class_to(class), id.to_string());
+    stored::DestroyVersion { class, id, number: *number, force: *is_forced }
+}
+
+fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)]) -> stored::Activate {
+    let target = |(id, version): &(ObjectId, VersionRef)| stored::ActivateOne {
+        id: id.to_string(),
+        version: version.to_string(),
+    };
+    stored::Activate { class: class_to(class), targets: targets.iter().map(target).collect() }
+}
+
+fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
+    let target = |one: stored::ActivateOne| {
+        Ok((ObjectId::parse(&one.id)?, VersionRef::parse(&one.version)?))
+    };
+    Ok(Action::Activate(class_from(activate.class)?, all(activate.targets, target)?))
+}
+
+/// Without a digest it is written as it was before there was one.
+fn use_epoch_to(next: &UseEpoch) -> Stored {
+    let UseEpoch { epoch, digest, fulfils } = next;
+    if digest.is_none() && fulfils.is_empty() {
+        return Stored::UseEpoch(epoch.0);
+    }
+    let (digest, fulfils) = (digest_to(*digest), fulfils.clone());
+    Stored::UseKey(stored::UseKey { epoch: epoch.0, digest, fulfils })
+}
+
+fn use_key_from(key: stored::UseKey) -> Result<UseEpoch, CodecError> {
+    let (epoch, digest) = (Epoch(key.epoch), digest_from(&key.digest)?);
+    Ok(UseEpoch { epoch, digest, fulfils: key.fulfils })
+}
+
+fn raise_to(raise: &RaiseLevel) -> stored::RaiseLevel {
+    stored::RaiseLevel { level: raise.level.0, version: raise.version.clone() }
+}
+
+fn autolock_from(set: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
+    set.unlock_key.map(|key| sealed_from(Some(key))).transpose()
+}
+
+fn autolock_to(key: Option<&Sealed>) -> stored::SetAutolock {
+    stored::SetAutolock { unlock_key: key.map(sealed_to) }
+}
+
+/// Reads a command of which a program of level `known` has seen no later one.
+pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Command, CodecError> {
+    let raised_by = match &command.action {
+        Some(Stored::RaiseLevel(raise)) => raise.version.as_str(),
+        _ => "",
+    };
+    // Before anything else of it: what it means is only known from this level on.
+    level_from(command.level, raised_by, known)?;
+    Ok(Command {
+        at: Timestamp::from_nanos(command.at),
+        request: request_from(&command.request)?,
+        actor: command.actor.map(actor_from).transpose()?,
+        action: action_from(command.action.ok_or(CodecError::UnknownAction)?, known)?,
+    })
+}
+
+fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
+    Ok(match action {
+        Stored::CreateCluster(first) => Action::CreateCluster(Box::new(CreateCluster {
+            cluster: cluster_from(needed("cluster", first.cluster)?)?,
+            node: needed_node(first.node)?,
+        })),
+        Stored::Create(create) => {
+            Action::Create(class_from(create.class)?, all(create.values, new_object_from)?)
+        }
+        Stored::Remove(one) => Action::Remove(class_from(one.class)?, ObjectId::parse(&one.id)?),
+        Stored::Rotate(rotate) => {
+            Action::Rotate(class_from(rotate.class)?, all(rotate.versions, new_version_from)?)
+        }
+        Stored::Activate(activate) => activate_from(activate)?,
+        Stored::Rollback(rollback) => rollback_from(rollback)?,
+        Stored::EndCanary(end) => Action::EndCanary(delivery::decision_from(end)?),
+        Stored::DestroyVersion(one) => destroy_from(one)?,
+        Stored::Update(update) => Action::Update(class_from(update.class)?, update_from(update)?),
+        Stored::CreateService(service) => service::create_from(service)?,
+        Stored::UpdateService(update) => Action::UpdateService(service::update_from(update)?),
+        Stored::RollbackService(one) => service::rollback_from(one)?,
+        Stored::RemoveService(id) => Action::RemoveService(ServiceId::parse(&id)?),
+        Stored::ChangeTasks(changes) => Action::ChangeTasks(all(changes.changes, change_from)?),
+        Stored::ReportTasks(reports) => {
+            let node = NodeId::parse(&reports.node)?;
+            Action::ReportTasks(node, all(reports.reports, report_from)?)
+        }
+        Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
+        Stored::WantEpochAfter(epoch) => Action::WantEpochAfter(Epoch(epoch)),
+        Stored::UseEpoch(epoch) => Action::UseEpoch(Epoch(epoch).into()),
+        Stored::UseKey(key) => Action::UseEpoch(use_key_from(key)?),
+        Stored::DropEpochsBefore(epoch) => Action::DropEpochsBefore(Epoch(epoch)),
+        Stored::Reseal(reseal) => Action::Reseal(all(reseal.values, resealed_from)?),
+        Stored::RaiseLevel(raise) => {
+            let level = level_from(raise.level, &raise.version, known)?;
+            Action::RaiseLevel(RaiseLevel { level, version: raise.version })
+        }
+        Stored::AdmitNode(node) => Action::AdmitNode(Box::new(node_from(node)?)),
+        Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
+        Stored::EndFormerKeys(proven) => node::proven_from(&proven)?,
+        Stored::PlaceManager(place) => node::place_from(place)?,
+        Stored::DescribeNode(said) => node::said_from(said)?,
+        Stored::RequestRenewal(id) => Action::RequestRenewal(NodeId::parse(&id)?),
+        Stored::LetReturn(one) => Action::Reenroll(NodeId::parse(&one.id)?, one.until_secs),
+        Stored::ChangeSeat(change) => seat::change_from(change)?,
+        Stored::UpdateNode(update) => Action::UpdateNode(node::update_from(update)?),
+        Stored::ConfirmNode(one) => node::confirmation_from(one)?,
+        Stored::RemoveNode(one) => Action::RemoveNode(NodeId::parse(&one.id)?, one.force),
+        Stored::StandAlone(id) => Action::ForceNewCluster(NodeId::parse(&id)?),
+        Stored::ReportNodes(reports) => Action::ReportNodes(all(reports.nodes, node::report_from)?),
+        Stored::RotateToken(rotate) => {
+            Action::RotateToken(role_from(rotate.role)?, sealed_from(rotate.sealed)?)
+        }
+        Stored::CreateToken(new) => Action::CreateToken(token::new_from(new)?),
+        Stored::RedeemTicket(redeem) => Action::RedeemTicket(token::redeem_from(redeem)?),
+        Stored::RevokeToken(id) => Action::RevokeToken(TokenId::parse(&id)?),
+        Stored::SetAutolock(set) => Action::SetAutolock(autolock_from(set)?),
+        Stored::RotateUnlockKey(key) => Action::RotateUnlockKey(sealed_from(Some(key))?),
+        Stored::ActivateUnlockKey(key) => Action::ActivateUnlockKey(unlock_key_from(key)?),
+        Stored::Configure(change) => Action::Configure(super::settings::change_from(change)?),
+        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
+        Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
+        Stored::SetBackups(set) => Action::Backup(backup::set_from(set)?),
+        Stored::AskBackup(node) => Action::Backup(backup::ask_from(&node)?),
+        Stored::ReportBackup(report) => Action::Backup(backup::report_from(report)?),
+        Stored::Root(step) => Action::Root(root::step_from(step)?),
+        Stored::Access(step) => Action::Access(access::step_from(step)?),
+        Stored::SetApiRoot(to) => Action::SetApiRoot(access::api_root_from(to.root)?, to.replaces),
+        Stored::Read(read) => Action::Read(versions_from(read)?),
+    })
+}
+
+fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
+    let (id, number, is_forced) = (ObjectId::parse(&one.id)?, one.number, one.force);
+    Ok(Action::DestroyVersion(class_from(one.class)?, DestroyVersion { id, number, is_forced }))
+}
+
+/// Every one of them, or the first that does not read.
+fn all<S, T>(
+    stored: Vec<S>,
+    read: impl Fn(S) -> Result<T, CodecError>,
+) -> Result<Vec<T>, CodecError> {
+    stored.into_iter().map(read).collect()
+}
+
+fn new_object_to(object: &NewObject) -> stored::NewValue {
+    stored::NewValue {
+        id: object.id.to_string(),
+        name: object.name.to_string(),
+        labels: object.labels.as_map().clone(),
+        limit: object.limit.versions(),
+        sealed: Some(sealed_to(&object.sealed)),
+        is_template: object.is_template,
+        driver: object.driver.as_ref().map(|driver| driver_to(None, driver)),
+    }
+}
+
+fn new_object_from(value: stored::NewValue) -> Result<NewObject, CodecError> {
+    Ok(NewObject {
+        id: ObjectId::parse(&value.id)?,
+        name: SecretName::parse(&value.name)?,
+        labels: Labels::parse(value.labels)?,
+        limit: VersionLimit::parse(value.limit)?,
+        is_template: value.is_template,
+        driver: value.driver.as_ref().map(driver_from).transpose()?,
+        sealed: sealed_from(value.sealed)?,
+    })
+}
+
+fn new_version_to(version: &NewVersion) -> stored::NewVersion {
+    stored::NewVersion {
+        id: version.id.to_string(),
+        number: version.number,
+        sealed: Some(sealed_to(&version.sealed)),
+        activate: version.activate,
+        canary: version.canary.into(),
+        label: version.label.as_ref().map_or_else(String::new, VersionLabel::to_string),
+        expected: version.expected,
+    }
+}
+
+fn new_version_from(version: stored::NewVersion) -> Result<NewVersion, CodecError> {
+    let label = (!version.label.is_empty()).then(|| VersionLabel::parse(&version.label));
+    Ok(NewVersion {
+        id: ObjectId::parse(&version.id)?,
+        number: version.number,
+        sealed: sealed_from(version.sealed)?,
+        activate: version.activate,
+        canary: canary_from(version.canary)?,
+        label: label.transpose()?,
+        expected: version.expected,
+    })
+}
+
+fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
+    stored::Update {
+        class: class_to(class),
+        id: update.id.to_string(),
+        expected: update.expected,
+        labels: update
+            .labels
+            .as_ref()
+            .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
+        limit: update.limit.map(VersionLimit::versions),
+    }
+}
+
+fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {
+    let labels = update.labels.map(|labels| Labels::parse(labels.labels));
+    Ok(UpdateObject {
+        id: ObjectId::parse(&update.id)?,
+        expected: update.expected,
+        labels: labels.transpose()?,
+        limit: update.limit.map(VersionLimit::parse).transpose()?,
+    })
+}
+
+fn resealed_to(value: &Resealed) -> stored::Resealed {
+    use stored::resealed::What;
+    let what = match value.what {
+        SealedAt::Version(class, id, number) => {
+            let (class, id) = (class_to(class), id.to_string());
+            What::Version(stored::VersionAt { class, id, number })
+        }
+        SealedAt::Own(kind) => What::Own(u32::from(kind.number())),
+        SealedAt::Root(generation) => What::Root(generation.0),
+    };
+    stored::Resealed { what: Some(what), sealed: Some(sealed_to(&value.sealed)) }
+}
+
+fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
+    use stored::resealed::What;
+    let what = match value.what.ok_or(CodecError::UnknownAction)? {
+        What::Version(at) => {
+            SealedAt::Version(class_from(at.class)?, ObjectId::parse(&at.id)?, at.number)
+        }
+        What::Root(generation) => SealedAt::Root(Generation(generation)),
+        What::Own(number) => {
+            let own = Kind::OWN.into_iter().find(|kind| u32::from(kind.number()) == number);
+            SealedAt::Own(own.ok_or(CodecError::Range { field: "kind" })?)
+        }
+    };
+    Ok(Resealed { what, sealed: sealed_from(value.sealed)? })
+}
+
+fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let id = bytes.try_into().map_err(|_| CodecError::Range { field: "request" })?;
+    Ok(Some(RequestId(id)))
+}
+
+fn change_to(change: &TaskChange) -> stored::TaskChange {
+    use stored::task_change::Change;
+    let change = match change {
+        TaskChange::Create(new) => Change::Create(service::new_task_to(new)),
+        TaskChange::Desire(id, state) => {
+            Change::Desire(stored::DesireTask { id: id.to_string(), state: state.number() })
+        }
+        TaskChange::Forget(id) => Change::Forget(id.to_string()),
+        TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
+        TaskChange::Turn(id, since, turn) => Change::Turn(service::turn_to(*id, *since, *turn)),
+    };
+    stored::TaskChange { change: Some(change) }
+}
+
+fn change_from(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
+    use stored::task_change::Change;
+    Ok(match change.change.ok_or(CodecError::UnknownAction)? {
+        Change::Create(task) => TaskChange::Create(service::new_task_from(task)?),
+        Change::Desire(desire) => {
+            TaskChange::Desire(TaskId::parse(&desire.id)?, state_from(desire.state)?)
+        }
+        Change::Forget(id) => TaskChange::Forget(TaskId::parse(&id)?),
+        Change::Orphan(id) => TaskChange::Orphan(TaskId::parse(&id)?),
+        Change::Turn(turn) => service::turn_from(turn)?,
+    })
+}
+
+fn report_to(report: &TaskReport) -> stored::TaskReport {
+    let held = report.held.as_ref();
+    stored::TaskReport {
+        id: report.task.to_string(),
+        status: Some(status_to(&report.status)),
+        held: held.map(|held| stored::HeldVersions { versions: held_to(held), seen: report.seen }),
+    }
+}
+
+fn report_from(report: stored::TaskReport) -> Result<TaskReport, CodecError> {
+    let status = status_from(needed("status", report.status)?)?;
+    let seen = report.held.as_ref().map_or(0, |held| held.seen);
+    let held = report.held.map(|held| held_from(held.versions)).transpose()?;
+    Ok(TaskReport { task: TaskId::parse(&report.id)?, status, held, seen })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_actor_keeps_the_certificate_of_a_caller() {
+        for client in [Some(Holder::new("laptop", &[0x4a])), Some(Holder::new("", &[0])), None] {
+            let actor = Actor { client: client.map(Arc::new), ..Actor::NOBODY };
+            assert_eq!(actor_from(actor_to(&actor)).ok(), Some(actor));
+        }
+    }
+}

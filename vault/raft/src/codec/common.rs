@@ -1,0 +1,147 @@
+//! What several of these messages have in common.
+
+use std::sync::Arc;
+
+use coffer_core::driver::{Driver, DriverName};
+use coffer_core::id::ObjectId;
+use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
+use coffer_core::seal::{Epoch, Sealed};
+use coffer_core::task::{Held, TaskState, TaskStatus};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Meta};
+use coffer_proto::stored;
+use prost::bytes::Bytes;
+
+use super::{CodecError, needed};
+
+pub(super) fn meta_to(meta: Meta) -> stored::Meta {
+    stored::Meta {
+        version_index: meta.version_index,
+        created_at: meta.created_at.nanos(),
+        updated_at: meta.updated_at.nanos(),
+    }
+}
+
+pub(super) fn meta_from(meta: Option<stored::Meta>) -> Result<Meta, CodecError> {
+    let meta = needed("meta", meta)?;
+    Ok(Meta {
+        version_index: meta.version_index,
+        created_at: Timestamp::from_nanos(meta.created_at),
+        updated_at: Timestamp::from_nanos(meta.updated_at),
+    })
+}
+
+pub(super) fn sealed_to(sealed: &Sealed) -> stored::Sealed {
+    stored::Sealed {
+        epoch: sealed.epoch.0,
+        nonce: sealed.nonce.to_vec(),
+        text: Bytes::from_owner(Arc::clone(&sealed.text)),
+    }
+}
+
+pub(super) fn sealed_from(sealed: Option<stored::Sealed>) -> Result<Sealed, CodecError> {
+    let sealed = needed("sealed value", sealed)?;
+    let nonce = sealed.nonce.as_slice().try_into();
+    let nonce = nonce.map_err(|_| CodecError::Range { field: "nonce" })?;
+    Ok(Sealed { epoch: Epoch(sealed.epoch), nonce, text: sealed.text.as_ref().into() })
+}
+
+pub(super) fn class_to(class: Class) -> u32 {
+    match class {
+        Class::Secret => 0,
+        Class::Config => 1,
+    }
+}
+
+pub(super) fn class_from(number: u32) -> Result<Class, CodecError> {
+    match number {
+        0 => Ok(Class::Secret),
+        1 => Ok(Class::Config),
+        _ => Err(CodecError::Range { field: "class" }),
+    }
+}
+
+pub(super) fn status_to(status: &TaskStatus) -> stored::TaskStatus {
+    stored::TaskStatus {
+        state: status.state.number(),
+        at: status.at.nanos(),
+        error: status.error.clone(),
+        exit_code: status.exit_code,
+        container: status.container.as_deref().map(coffer_service_spec::message::container_to),
+    }
+}
+
+pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, CodecError> {
+    let container =
+        status.container.map(coffer_service_spec::message::container_from).transpose()?;
+    Ok(TaskStatus {
+        state: state_from(status.state)?,
+        at: Timestamp::from_nanos(status.at),
+        error: status.error,
+        exit_code: status.exit_code,
+        container: container.map(Arc::new),
+    })
+}
+
+pub(super) fn held_to(held: &[Held]) -> Vec<stored::Held> {
+    let one = |held: &Held| stored::Held { object: held.object.to_string(), version: held.version };
+    held.iter().map(one).collect()
+}
+
+pub(super) fn held_from(held: Vec<stored::Held>) -> Result<Vec<Held>, CodecError> {
+    let one = |held: stored::Held| {
+        Ok(Held { object: ObjectId::parse(&held.object)?, version: held.version })
+    };
+    held.into_iter().map(one).collect()
+}
+
+pub(super) fn pin_from(bytes: &[u8]) -> Result<KeyPin, CodecError> {
+    let digest: [u8; KEY_DIGEST_BYTES] =
+        bytes.try_into().map_err(|_| CodecError::Range { field: "pin" })?;
+    Ok(KeyPin(digest))
+}
+
+pub(crate) fn role_to(role: Role) -> u32 {
+    match role {
+        Role::Worker => 0,
+        Role::Manager => 1,
+    }
+}
+
+pub(crate) fn role_from(number: u32) -> Result<Role, CodecError> {
+    match number {
+        0 => Ok(Role::Worker),
+        1 => Ok(Role::Manager),
+        _ => Err(CodecError::Range { field: "role" }),
+    }
+}
+
+pub(super) fn canary_from(tasks: u32) -> Result<u8, CodecError> {
+    u8::try_from(tasks).map_err(|_| CodecError::Range { field: "canary" })
+}
+
+pub(super) fn driver_to(id: Option<ObjectId>, driver: &Driver) -> stored::Driver {
+    stored::Driver {
+        id: id.map_or_else(String::new, |id| id.to_string()),
+        name: driver.name.to_string(),
+        refresh: driver.refresh_secs,
+    }
+}
+
+pub(super) fn driver_from(driver: &stored::Driver) -> Result<Driver, CodecError> {
+    Ok(Driver { name: DriverName::parse(&driver.name)?, refresh_secs: driver.refresh })
+}
+
+pub(super) fn state_from(number: i32) -> Result<TaskState, CodecError> {
+    TaskState::from_number(number).ok_or(CodecError::Range { field: "task state" })
+}
+
+pub(super) fn versions_to(versions: &[(ObjectId, u32)]) -> stored::Rotated {
+    let one =
+        |(id, number): &(ObjectId, u32)| stored::RotatedOne { id: id.to_string(), number: *number };
+    stored::Rotated { versions: versions.iter().map(one).collect() }
+}
+
+pub(super) fn versions_from(all: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
+    all.versions.into_iter().map(|one| Ok((ObjectId::parse(&one.id)?, one.number))).collect()
+}

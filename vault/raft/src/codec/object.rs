@@ -1,0 +1,347 @@
+//! Objects: what snapshots hold, and parts of commands.
+
+use std::sync::Arc;
+
+use coffer_core::access::{Policy, SubjectName};
+use coffer_core::cluster::{Cluster, VersionedUnlockKey};
+use coffer_core::feature::Level;
+use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
+use coffer_core::labels::Labels;
+use coffer_core::name::SecretName;
+use coffer_core::pending_actions::PendingActions;
+use coffer_core::request::RequestId;
+use coffer_core::seal::Epoch;
+use coffer_core::service::Reserved;
+use coffer_core::state::{Restoring, Revoked, State};
+use coffer_core::task::{Claim, Task};
+use coffer_core::time::Timestamp;
+use coffer_core::versioned::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
+use coffer_pki::issued::Record as IssuedRecord;
+use coffer_proto::stored::snapshot_record::Record;
+use coffer_proto::{bound, stored};
+use coffer_service_spec::message::{port_from_message, port_message};
+
+use super::common::{
+    class_from, class_to, driver_from, driver_to, held_from, held_to, meta_from, meta_to,
+    sealed_from, sealed_to, state_from, status_from, status_to,
+};
+use super::node::{node_from, node_to};
+use super::outcome::{outcome_from, outcome_to};
+use super::service::{service_from, service_to};
+use super::settings::{settings_from, settings_to};
+use super::{
+    CodecError, access, audit, backup, delivery, digest_from, digest_to, level_from, level_to,
+    needed, root, token,
+};
+
+/// The objects of a state, as records of a snapshot.
+pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
+    let cluster = state.cluster().map(|cluster| Record::Cluster(cluster_to(cluster)));
+    let nodes = state.nodes().map(|node| Record::Node(node_to(node)));
+    let removed = state.removed_nodes().map(|(id, end_secs)| {
+        Record::RemovedNode(stored::RemovedNode { id: id.to_string(), end_secs })
+    });
+    let tokens = state.tokens().iter().map(|token| Record::Token(token::token_to(token)));
+    let issued = state
+        .issued()
+        .kept()
+        .map(|record| Record::Issued(stored::Issued { record: record.encode() }));
+    let revoked = state.issued().revoked().map(|(serial, revoked)| {
+        let Revoked { at_secs, end_secs } = revoked;
+        Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, end_secs })
+    });
+    let of = |class| {
+        let objects = state.of_class(class).iter();
+        objects.map(move |object| Record::Value(versioned_to(class, object)))
+    };
+    let values = of(Class::Secret).chain(of(Class::Config));
+    let drivers = state.drivers();
+    let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
+    let canaries = state.canary_outcomes();
+    let canaries = canaries.map(|(id, one)| Record::CanaryOutcome(delivery::canary_to(id, one)));
+    let authors = state.canary_authors().map(|(id, subject)| {
+        Record::CanaryAuthor(stored::CanaryAuthor {
+            id: id.to_string(),
+            subject: subject.to_string(),
+        })
+    });
+    let volumes = state.volume_reports();
+    let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::volumes_to(id, report)));
+    let values = values.chain(drivers).chain(canaries).chain(authors).chain(volumes);
+    let services = state.services().iter().map(|service| Record::Service(service_to(service)));
+    let tasks = state.tasks().iter().map(|task| Record::Task(task_to(task)));
+    let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
+        Record::Request(stored::Request { id: id.to_vec(), outcome: Some(outcome_to(outcome)) })
+    });
+    let identity = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
+    let all = identity.chain(issued).chain(revoked).chain(values).chain(services);
+    all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
+}
+
+/// One record of a snapshot, from its bytes.
+pub(crate) fn record_of(bytes: &[u8]) -> Result<Record, CodecError> {
+    let record: stored::SnapshotRecord = bound::decode_stored(bytes)?;
+    record.record.ok_or(CodecError::UnknownAction)
+}
+
+/// What a snapshot says first of a state.
+pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
+    let pending_actions = state.pending_actions();
+    stored::SnapshotStart {
+        clock: state.clock().nanos(),
+        index: state.index(),
+        epoch: state.epoch().0,
+        wanted_epoch: state.wanted_epoch().0,
+        oldest_epoch: state.oldest_epoch().0,
+        key_digest: digest_to(state.key_in_use().1),
+        key_after_loss: pending_actions.key_after_loss.unwrap_or(0),
+        key_after_lock: pending_actions.key_after_lock.unwrap_or(0),
+        manager_token: pending_actions.manager_token.unwrap_or(0),
+        root_rotation: pending_actions.root_rotation.unwrap_or(0),
+        ..stored::SnapshotStart::default()
+    }
+}
+
+/// Puts one object back.
+pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), CodecError> {
+    match record {
+        Record::Start(start) => restore_start(&start, state)?,
+        Record::Cluster(cluster) => state.cluster(cluster_from(cluster)?),
+        Record::Node(node) => state.node(node_from(node)?),
+        Record::RemovedNode(node) => {
+            state.removed_node(NodeId::parse(&node.id)?, node.end_secs);
+        }
+        Record::Token(token) => state.token(token::token_from(token)?),
+        Record::Issued(issued) => {
+            let record = IssuedRecord::decode(&issued.record);
+            state.issued(record.ok_or(CodecError::Range { field: "issued" })?);
+        }
+        Record::Revoked(revoked) => {
+            let stored::Revoked { serial, at_secs, end_secs } = revoked;
+            state.revoked(serial, Revoked { at_secs, end_secs });
+        }
+        Record::Value(value) => {
+            let class = class_from(value.class)?;
+            state.versioned(class, versioned_from(value)?);
+        }
+        Record::Driver(driver) => {
+            state.driver(ObjectId::parse(&driver.id)?, driver_from(&driver)?);
+        }
+        Record::CanaryOutcome(one) => {
+            let (id, outcome) = delivery::canary_from(one)?;
+            state.canary_outcome(id, outcome);
+        }
+        Record::CanaryAuthor(one) => {
+            let subject = SubjectName::parse(&one.subject);
+            let subject = subject.map_err(|_| CodecError::Range { field: "author" })?;
+            state.canary_author(ObjectId::parse(&one.id)?, subject);
+        }
+        Record::Volumes(one) => {
+            let (node, report) = delivery::volumes_from(one)?;
+            state.volume_report(node, report);
+        }
+        Record::Service(service) => state.service(service_from(service)?),
+        Record::Task(task) => state.task(task_from(task)?),
+        Record::Request(request) => {
+            let id = request.id.as_slice().try_into();
+            let id = id.map_err(|_| CodecError::Range { field: "request" })?;
+            state.request(RequestId(id), outcome_from(request.outcome)?);
+        }
+        Record::Policy(_) => *state.policy() = Policy::empty(),
+        Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
+        Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
+        Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
+        Record::Issuer(one) => state.policy().put_issuer(access::issuer_from(one)?),
+        Record::ProgramSession(one) => access::restore_session(state.policy(), one)?,
+        Record::AccessRequest(one) => state.policy().put_request(access::request_from(one)?),
+        Record::PolicyIndex(index) => state.policy().set_index(index),
+        Record::End(_) => return Err(CodecError::Range { field: "end" }),
+    }
+    Ok(())
+}
+
+fn restore_start(start: &stored::SnapshotStart, state: &mut Restoring) -> Result<(), CodecError> {
+    let clock = Timestamp::from_nanos(start.clock);
+    state.clock(start.index, clock, Epoch(start.epoch));
+    // Written before they were there, they are those of no rotation.
+    let wanted = start.wanted_epoch.max(start.epoch);
+    let oldest = if start.oldest_epoch == 0 { 1 } else { start.oldest_epoch };
+    state.epochs(Epoch(wanted), Epoch(oldest));
+    let since = |index: u64| Some(index).filter(|index| *index != 0);
+    let pending_actions = PendingActions {
+        key_after_loss: since(start.key_after_loss),
+        key_after_lock: since(start.key_after_lock),
+        manager_token: since(start.manager_token),
+        root_rotation: since(start.root_rotation),
+    };
+    state.pending_actions(digest_from(&start.key_digest)?, pending_actions);
+    Ok(())
+}
+
+pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
+    stored::Cluster {
+        id: cluster.id.to_string(),
+        meta: Some(meta_to(cluster.meta)),
+        root_certificate: cluster.root_certificate.clone(),
+        root_key: cluster.root_key.as_ref().map(sealed_to),
+        worker_token: Some(sealed_to(&cluster.worker_token)),
+        manager_token: Some(sealed_to(&cluster.manager_token)),
+        level: level_to(cluster.level),
+        level_version: cluster.level_version.clone(),
+        unlock_key: cluster.unlock_key.as_ref().map(sealed_to),
+        lock_version: cluster.lock_version,
+        pending_unlock_key: cluster.pending_unlock_key.as_ref().map(unlock_key_to),
+        backups: backup::backups_to(&cluster.backups),
+        roots: root::roots_to(&cluster.roots),
+        api_root: cluster.api_root.as_ref().map(access::api_root_to),
+        audit: audit::heads_to(&cluster.audit),
+        settings: settings_to(&cluster.settings),
+    }
+}
+
+pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecError> {
+    // First: what else stands in it may mean something that only a newer version knows.
+    let level = level_from(cluster.level, &cluster.level_version, Level::known())?;
+    let roots = cluster.roots.map(root::roots_from).transpose()?.unwrap_or_default();
+    Ok(Cluster {
+        id: ClusterId::parse(&cluster.id)?,
+        meta: meta_from(cluster.meta)?,
+        root_certificate: cluster.root_certificate,
+        root_key: root::key_from(cluster.root_key, &roots.external)?,
+        worker_token: sealed_from(cluster.worker_token)?,
+        manager_token: sealed_from(cluster.manager_token)?,
+        level,
+        level_version: cluster.level_version,
+        unlock_key: cluster.unlock_key.map(|key| sealed_from(Some(key))).transpose()?,
+        lock_version: cluster.lock_version,
+        pending_unlock_key: cluster.pending_unlock_key.map(unlock_key_from).transpose()?,
+        backups: cluster.backups.map(backup::backups_from).transpose()?.unwrap_or_default(),
+        roots,
+        api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
+        audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
+        settings: cluster.settings.map(settings_from).transpose()?.unwrap_or_default(),
+    })
+}
+
+pub(super) fn unlock_key_to(key: &VersionedUnlockKey) -> stored::VersionedUnlockKey {
+    stored::VersionedUnlockKey { version: key.version, key: Some(sealed_to(&key.key)) }
+}
+
+pub(super) fn unlock_key_from(
+    key: stored::VersionedUnlockKey,
+) -> Result<VersionedUnlockKey, CodecError> {
+    Ok(VersionedUnlockKey { version: key.version, key: sealed_from(key.key)? })
+}
+
+fn versioned_to(class: Class, object: &Versioned) -> stored::Value {
+    let versions = object.versions.iter().map(|version| stored::Version {
+        number: version.number,
+        created_at: version.created_at.nanos(),
+        sealed: Some(sealed_to(&version.sealed)),
+    });
+    let tags = object.tags.iter().map(|(label, number)| (label.to_string(), number));
+    let moves = object.moves.iter().map(|one| stored::Move {
+        label: one.label.to_string(),
+        number: one.number,
+        index: one.index,
+    });
+    stored::Value {
+        id: object.id.to_string(),
+        meta: Some(meta_to(object.meta)),
+        name: object.name.to_string(),
+        labels: object.labels.as_map().clone(),
+        versions: versions.collect(),
+        tags: tags.collect(),
+        next: object.next,
+        limit: object.limit.versions(),
+        class: class_to(class),
+        moves: moves.collect(),
+        is_template: object.is_template,
+        canary: object.canary.into(),
+    }
+}
+
+fn versioned_from(value: stored::Value) -> Result<Versioned, CodecError> {
+    let versions = value.versions.into_iter().map(|version| {
+        Ok(Version {
+            number: version.number,
+            created_at: Timestamp::from_nanos(version.created_at),
+            sealed: sealed_from(version.sealed)?,
+        })
+    });
+    let tags = value.tags.into_iter();
+    let tags = tags.map(|(label, number)| Ok((VersionLabel::parse(&label)?, number)));
+    let moves = value.moves.into_iter().map(|one| {
+        let stored::Move { label, number, index } = one;
+        Ok(Move { label: VersionLabel::parse(&label)?, number, index })
+    });
+    let object = Versioned {
+        id: ObjectId::parse(&value.id)?,
+        meta: meta_from(value.meta)?,
+        name: SecretName::parse(&value.name)?,
+        labels: Labels::parse(value.labels)?,
+        versions: versions.collect::<Result<_, CodecError>>()?,
+        tags: tags.collect::<Result<_, CodecError>>()?,
+        moves: moves.collect::<Result<_, CodecError>>()?,
+        next: value.next,
+        limit: VersionLimit::parse(value.limit)?,
+        is_template: value.is_template,
+        canary: super::common::canary_from(value.canary)?,
+    };
+    if object.current_version().is_none() {
+        return Err(CodecError::Missing { field: "current version" });
+    }
+    Ok(object)
+}
+
+pub(super) fn task_to(task: &Task) -> stored::Task {
+    stored::Task {
+        id: task.id.to_string(),
+        service: task.service.to_string(),
+        created_index: task.created_index,
+        created_at: task.created_at.nanos(),
+        slot: task.slot,
+        node: task.node.to_string(),
+        status: Some(status_to(&task.status)),
+        desired: task.desired.number(),
+        stopping_since: task.stopping_since.map(Timestamp::nanos),
+        claim: task.claim.as_deref().map(claim_to),
+        held: held_to(&task.held),
+        seen: if task.seen == task.created_index { 0 } else { task.seen },
+        started: task.started.map(Timestamp::nanos),
+        attempt: task.attempt,
+        spec_index: task.spec_index,
+    }
+}
+
+fn claim_to(claim: &Claim) -> stored::Claim {
+    let Reserved { nano_cpus, memory_bytes } = claim.reserved;
+    let ports = claim.ports.iter().copied().map(port_message).collect();
+    stored::Claim { nano_cpus, memory_bytes, ports }
+}
+
+fn claim_from(claim: &stored::Claim) -> Result<Claim, CodecError> {
+    let reserved = Reserved { nano_cpus: claim.nano_cpus, memory_bytes: claim.memory_bytes };
+    let ports = claim.ports.iter().map(port_from_message).collect::<Result<_, _>>()?;
+    Ok(Claim { reserved, ports })
+}
+
+fn task_from(task: stored::Task) -> Result<Task, CodecError> {
+    Ok(Task {
+        id: TaskId::parse(&task.id)?,
+        service: ServiceId::parse(&task.service)?,
+        created_index: task.created_index,
+        created_at: Timestamp::from_nanos(task.created_at),
+        slot: task.slot,
+        node: NodeId::parse(&task.node)?,
+        status: status_from(needed("status", task.status)?)?,
+        desired: state_from(task.desired)?,
+        stopping_since: task.stopping_since.map(Timestamp::from_nanos),
+        claim: task.claim.as_ref().map(claim_from).transpose()?.map(Arc::new),
+        held: held_from(task.held)?,
+        seen: if task.seen == 0 { task.created_index } else { task.seen },
+        started: task.started.map(Timestamp::from_nanos),
+        attempt: task.attempt,
+        spec_index: task.spec_index,
+    })
+}

@@ -1,0 +1,174 @@
+//! Join tokens beside the standing ones, stored.
+
+use coffer_core::id::{NodeId, ServiceId, TokenId};
+use coffer_core::time::Timestamp;
+use coffer_core::token::{NewToken, Purpose, Redeem, Standing, Token, TokenDigest};
+use coffer_proto::stored;
+use coffer_service_spec::message::{grant_from, grant_to, spec_from, spec_to};
+
+use super::common::{role_from, role_to};
+use super::{CodecError, needed};
+
+pub(super) fn new_to(new: &NewToken) -> stored::CreateToken {
+    stored::CreateToken {
+        id: new.id.to_string(),
+        role: role_to(new.role),
+        digest: new.digest.0.to_vec(),
+        ttl: new.ttl_secs,
+        uses_max: new.uses_max,
+        node: node_to(&new.purpose),
+        ticket: ticket_to(&new.purpose),
+    }
+}
+
+pub(super) fn new_from(new: stored::CreateToken) -> Result<NewToken, CodecError> {
+    Ok(NewToken {
+        id: TokenId::parse(&new.id)?,
+        role: role_from(new.role)?,
+        digest: digest_from(&new.digest)?,
+        ttl_secs: new.ttl,
+        uses_max: new.uses_max,
+        purpose: purpose_from(&new.node, new.ticket)?,
+    })
+}
+
+fn node_to(purpose: &Purpose) -> String {
+    purpose.node().map_or_else(String::new, |node| node.to_string())
+}
+
+fn ticket_to(purpose: &Purpose) -> Option<stored::Ticket> {
+    match purpose {
+        Purpose::Join { .. } => None,
+        Purpose::Ticket { grants, .. } => {
+            Some(stored::Ticket { grants: grants.iter().map(grant_to).collect() })
+        }
+    }
+}
+
+fn purpose_from(node: &str, ticket: Option<stored::Ticket>) -> Result<Purpose, CodecError> {
+    let node = (!node.is_empty()).then(|| NodeId::parse(node)).transpose()?;
+    let Some(ticket) = ticket else { return Ok(Purpose::Join { returning: node }) };
+    let grants = ticket.grants.into_iter().map(grant_from).collect::<Result<_, _>>()?;
+    Ok(Purpose::Ticket { node: needed("node", node)?, grants })
+}
+
+pub(super) fn token_to(token: &Token) -> stored::Token {
+    stored::Token {
+        id: token.id.to_string(),
+        role: role_to(token.role),
+        digest: token.digest.0.to_vec(),
+        created_at: token.created_at.nanos(),
+        ends_at: token.ends_at.map(Timestamp::nanos),
+        uses_max: token.uses_max,
+        uses: token.uses,
+        used_at: token.used_at.map(Timestamp::nanos),
+        revoked_at: token.revoked_at.map(Timestamp::nanos),
+        node: node_to(&token.purpose),
+        ticket: ticket_to(&token.purpose),
+    }
+}
+
+pub(super) fn redeem_to(redeem: &Redeem) -> stored::RedeemTicket {
+    let Redeem { digest, node, service, spec } = redeem;
+    let (node, service) = (node.to_string(), service.to_string());
+    stored::RedeemTicket { digest: digest.0.to_vec(), node, service, spec: Some(spec_to(spec)) }
+}
+
+pub(super) fn redeem_from(redeem: stored::RedeemTicket) -> Result<Redeem, CodecError> {
+    Ok(Redeem {
+        digest: digest_from(&redeem.digest)?,
+        node: NodeId::parse(&redeem.node)?,
+        service: ServiceId::parse(&redeem.service)?,
+        spec: Box::new(spec_from(needed("spec", redeem.spec)?)?),
+    })
+}
+
+pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
+    Ok(Token {
+        id: TokenId::parse(&token.id)?,
+        role: role_from(token.role)?,
+        digest: digest_from(&token.digest)?,
+        created_at: Timestamp::from_nanos(token.created_at),
+        ends_at: token.ends_at.map(Timestamp::from_nanos),
+        uses_max: token.uses_max,
+        uses: token.uses,
+        used_at: token.used_at.map(Timestamp::from_nanos),
+        revoked_at: token.revoked_at.map(Timestamp::from_nanos),
+        purpose: purpose_from(&token.node, token.ticket)?,
+    })
+}
+
+pub(super) fn refusal_to(id: TokenId, standing: Standing) -> stored::TokenRefusal {
+    stored::TokenRefusal { id: id.to_string(), standing: standing_to(standing) }
+}
+
+pub(super) fn standing_to(standing: Standing) -> u32 {
+    let found = Standing::NUMBERS.into_iter().find(|(known, _)| *known == standing);
+    found.expect("every standing has a number").1
+}
+
+pub(super) fn standing_from(number: u32) -> Result<Standing, CodecError> {
+    let found = Standing::NUMBERS.into_iter().find(|(_, known)| *known == number);
+    found.map(|(standing, _)| standing).ok_or(CodecError::Range { field: "standing" })
+}
+
+fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
+    let digest = bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })?;
+    Ok(TokenDigest(digest))
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::node::Role;
+    use coffer_core::state::Restoring;
+    use coffer_proto::stored::snapshot_record::Record;
+    use coffer_testkit::assert_golden;
+    use prost::Message;
+
+    use super::*;
+    use crate::codec::{record_of, records_of, restore};
+
+    #[test]
+    fn a_join_token_comes_back_as_it_was() {
+        let at = Timestamp::from_nanos(7);
+        let fresh = Token {
+            id: TokenId::from_entropy([9; 17]),
+            role: Role::Manager,
+            digest: TokenDigest([3; 32]),
+            created_at: at,
+            ends_at: None,
+            uses_max: None,
+            uses: 0,
+            used_at: None,
+            revoked_at: None,
+            purpose: Purpose::Join { returning: None },
+        };
+        let ended = Token {
+            ends_at: Some(at.plus(1)),
+            uses_max: Some(2),
+            uses: 2,
+            used_at: Some(at.plus(2)),
+            revoked_at: Some(at.plus(3)),
+            ..fresh.clone()
+        };
+        let node = NodeId::from_entropy([4; 17]);
+        let bound = Token { purpose: Purpose::Join { returning: Some(node) }, ..fresh };
+        let grant = crate::codec::tests::spec().task.grants[0].clone();
+        let purpose = Purpose::Ticket { node, grants: vec![grant] };
+        let ticket = Token { purpose, ..fresh };
+        for (name, token) in [
+            ("snapshot-token", fresh),
+            ("snapshot-token-ended", ended),
+            ("snapshot-token-bound", bound),
+            ("snapshot-token-ticket", ticket),
+        ] {
+            let stored = stored::SnapshotRecord { record: Some(Record::Token(token_to(&token))) };
+            let mut restoring = Restoring::default();
+            restore(record_of(&stored.encode_to_vec()).unwrap(), &mut restoring).unwrap();
+            let state = restoring.finish();
+            assert_eq!(state.tokens().iter().next().unwrap().as_ref(), &token);
+            assert_eq!(records_of(&state).collect::<Vec<_>>(), [stored.record.clone().unwrap()]);
+            assert_golden(name, &stored.encode_to_vec());
+        }
+    }
+}

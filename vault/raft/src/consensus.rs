@@ -1,0 +1,584 @@
+//! The handle on consensus: propose a command, read a view that is no older than the question.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_audit::Audit;
+use coffer_core::command::{Command, Outcome};
+use coffer_core::feature::Level;
+use coffer_core::id::ClusterId;
+use coffer_core::limits::LEADER_SILENT_MS;
+use coffer_core::manager_list::ListedManager;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_core::request::RequestId;
+use coffer_core::state::State;
+use coffer_core::time::Timestamp;
+use coffer_os::clock::Stamps;
+use coffer_os::entropy;
+use coffer_storage::folder::Folder;
+use coffer_storage::keys::Keys;
+use coffer_storage::log::{self, Chance, Fault, LogKey, Renewal, TornTail};
+use coffer_storage::watch::{DiskState, DiskWatch, Patience, Pulse};
+use coffer_tls::Dialer;
+use openraft::async_runtime::WatchReceiver;
+use openraft::error::{ClientWriteError, InitializeError, RaftError};
+use openraft::{Raft, ReadPolicy};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::config::config;
+use super::deadline::{PATIENCE, end};
+use super::events::Events;
+use super::gather::{Ended, Gather};
+use super::housekeeping::{House, keep_house};
+use super::leadership::{self, follow_office, yield_office};
+use super::machine::{Machine, Shelf, View};
+use super::members::{self, MemberChange, MemberChangeError, Standing};
+use super::network::{Door, Envelope, ForwardError, Heard, Late, Network, Peers};
+use super::opened_log::{LogKeys, OpenedLog, open_log};
+use super::reads::{Distance, Freshness, Reads};
+use super::start_error::StartError;
+use super::types::{Member, Proposal, ServerMetrics, Types};
+
+/// Until Raft is asked again for a snapshot that it may have forgotten.
+const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
+/// Between two tries while there is no leader.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// All that consensus starts with.
+pub struct Start {
+    pub cluster: ClusterId,
+    pub raft_id: u64,
+    pub recovery_epoch: u32,
+    /// The way to other managers.
+    pub dialer: Arc<Dialer>,
+    pub keys: Arc<Keys>,
+    pub log_key: LogKey,
+    pub log_place: log::Place,
+    pub log_options: log::Options,
+    pub snapshot_folder: Arc<dyn Folder>,
+    /// Told of every applied command that somebody asked for.
+    pub audit: Audit,
+    /// Called once if the disk fails. Nothing is acknowledged after that.
+    pub fault: Box<dyn FnOnce(Fault) + Send>,
+    /// How long the disk may take.
+    pub patience: Patience,
+    /// Called once if a write or flush does not return in that time.
+    pub lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
+}
+
+impl Start {
+    /// Who this manager is to others.
+    fn envelope(&self) -> Envelope {
+        let Self { cluster, raft_id, recovery_epoch, .. } = *self;
+        Envelope { cluster, recovery_epoch, raft_id }
+    }
+}
+
+/// Why a command has no outcome.
+#[derive(Debug, thiserror::Error)]
+pub enum ProposeError {
+    #[error(
+        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
+    )]
+    NoLeader,
+    /// It is the only one: nobody is missing.
+    #[error(
+        "this manager did not answer in {} s: it or its disk is busy. Nothing was changed; ask again",
+        PATIENCE.as_secs()
+    )]
+    Busy,
+    #[error(
+        "no answer from the managers in {} s; whether it was done is not known. Look before you ask again, and at: coffer status",
+        PATIENCE.as_secs()
+    )]
+    Unknown,
+    #[error("this manager is stopping")]
+    Stopped,
+    #[error(
+        "this manager's disk has not answered for {millis} ms: nothing was changed. Reads go on; writes do again once it answers"
+    )]
+    DiskHangs { millis: u128 },
+    #[error(
+        "this manager has followed the log to index {index}, not to {wanted}, in {} s: ask another manager, or see why with coffer status",
+        PATIENCE.as_secs()
+    )]
+    Behind { index: u64, wanted: u64 },
+}
+
+/// Why one try gave nothing.
+enum TryError {
+    /// Nothing was done.
+    NotTaken,
+    /// It may have been done.
+    Unknown,
+    Stopped,
+}
+
+/// Consensus of this manager.
+pub struct Consensus {
+    raft: Raft<Types, Machine>,
+    gather: Gather,
+    peers: Peers,
+    door: Door,
+    reads: Reads,
+    stamps: Arc<Stamps>,
+    leads: watch::Receiver<bool>,
+    /// When this manager began to lead.
+    office: Heard,
+    views: watch::Receiver<View>,
+    events: Events,
+    torn: Option<TornTail>,
+    disk: DiskWatch,
+    log: LogKeys,
+}
+
+impl Consensus {
+    /// Opens log and snapshots, and takes part.
+    pub async fn start(start: Start) -> Result<Self, StartError> {
+        let (own, keys) = (start.envelope(), start.keys);
+        let shelf = Shelf {
+            folder: start.snapshot_folder,
+            keys: Arc::clone(&keys),
+            audit: start.audit.clone(),
+            cluster: start.cluster,
+        };
+        let mut watched: Vec<_> = start.audit.pulses();
+        let snapshots = Arc::clone(&shelf.folder);
+        let machine = Machine::restore(shelf)?;
+        let (views, events) = (machine.views(), machine.events());
+        let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
+        let chance = Chance { entropy, fault: start.fault, pulse };
+        let (place, options) = (start.log_place, (start.log_options, chance));
+        let opened = open_log(place, start.log_key, options, machine.applied_index())?;
+        let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
+        if let Some(applied) = &views.borrow().applied {
+            log.vote_at_least(applied);
+        }
+        watched.push(("log", log.pulse()));
+        let disk = DiskWatch::start(watched, start.patience, start.lost);
+        let disk = disk.map_err(StartError::Watch)?;
+        let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
+        let peers =
+            Peers { own, dialer: start.dialer, keys: Arc::clone(&keys), late: Late::default() };
+        let network = Network(peers.clone());
+        let raft = Raft::new(start.raft_id, config, network, log.clone(), machine).await;
+        let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        members::show(&raft).await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        members::publish_peers(&raft, Arc::clone(&peers.dialer));
+        let house =
+            House { raft: raft.clone(), log, segment_bytes, unapplied, views: views.clone() };
+        tokio::spawn(keep_house(house));
+        coffer_memory::sys::release_free_memory();
+        let gather = Gather::start(raft.clone());
+        let stamps = Arc::new(Stamps::default());
+        let door = Door {
+            raft: raft.clone(),
+            own,
+            snapshots,
+            keys,
+            stamps: Arc::clone(&stamps),
+            views: views.clone(),
+            heard: Heard::new(),
+            late: peers.late.clone(),
+            dialer: Arc::clone(&peers.dialer),
+        };
+        let reads = Reads::start(raft.clone(), peers.clone());
+        tokio::spawn(yield_office(raft.clone(), disk.states()));
+        let office = Heard::new();
+        let (leads, log) = (follow_office(&raft, office.clone()), log_keys);
+        Ok(Self {
+            raft,
+            gather,
+            peers,
+            door,
+            reads,
+            stamps,
+            leads,
+            office,
+            views,
+            events,
+            torn,
+            disk,
+            log,
+        })
+    }
+
+    /// What is known of this manager's disk. Whoever leads and is told that it hangs must hand over.
+    pub fn disk(&self) -> &DiskWatch {
+        &self.disk
+    }
+
+    /// Where other managers' calls come in.
+    pub fn door(&self) -> Door {
+        self.door.clone()
+    }
+
+    /// A torn tail that was cut at start, to be reported.
+    pub fn torn_tail(&self) -> Option<&TornTail> {
+        self.torn.as_ref()
+    }
+
+    /// Makes this manager the only voter of a new cluster.
+    pub async fn found(&self, own: ListedManager) -> Result<(), StartError> {
+        let members = BTreeMap::from([(own.raft_id, Member::from(own))]);
+        match self.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(refused) => Err(StartError::Raft(refused.to_string())),
+        }
+    }
+
+    /// Returns once this manager leads and has applied all that was committed before.
+    pub async fn lead(&self) -> Result<(), ProposeError> {
+        // A lone voter need not wait for an election to time out.
+        self.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)?;
+        let led = async {
+            let mut metrics = self.raft.metrics();
+            while self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err()
+                && metrics.changed().await.is_ok()
+            {}
+        };
+        timeout(PATIENCE, led).await.map_err(|_| self.unanswered())
+    }
+
+    /// Has a command committed and applied, by the leader wherever it is. Returns its index and what came
+    /// of it.
+    pub fn propose(
+        &self,
+        mut command: Command,
+    ) -> impl Future<Output = Result<(u64, Outcome), ProposeError>> {
+        if command.request.is_none() && self.has_peers() {
+            // Asked again after a leader was lost, it must not be done twice.
+            command.request = Some(RequestId(entropy::random()));
+        }
+        // Not in the future, which is copied and wiped for each change.
+        self.propose_shared(Arc::new(command))
+    }
+
+    async fn propose_shared(&self, command: Arc<Command>) -> Result<(u64, Outcome), ProposeError> {
+        // What is already under way waits; nothing more queues up behind it. A follower's disk is not in the
+        // way of what the leader takes.
+        if let DiskState::Hangs { since } = self.disk.state()
+            && (self.is_alone() || self.standing().is_leader)
+        {
+            return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
+        }
+        if !self.may_forward(&command) {
+            // No other manager may take it, so no copy is kept for another try.
+            let tried = timeout_at(end(), self.propose_once(command)).await;
+            return match tried {
+                Ok(Ok(done)) => Ok(done),
+                Ok(Err(TryError::Stopped)) => Err(ProposeError::Stopped),
+                Ok(Err(TryError::NotTaken)) => Err(self.unanswered()),
+                Ok(Err(TryError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
+            };
+        }
+        let deadline = end();
+        let mut may_be_done = false;
+        loop {
+            match timeout_at(deadline, self.propose_once(Arc::clone(&command))).await {
+                Ok(Ok(done)) => return Ok(done),
+                Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
+                Ok(Err(TryError::NotTaken)) => {}
+                Ok(Err(TryError::Unknown)) | Err(_) => may_be_done = true,
+            }
+            if may_be_done && command.request.is_none() || Instant::now() + RETRY > deadline {
+                break;
+            }
+            self.pause().await?;
+        }
+        Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
+    }
+
+    /// Whether a command may go to another leader.
+    fn may_forward(&self, command: &Command) -> bool {
+        !self.is_alone() && !command.action.is_leader_only()
+    }
+
+    /// Waits a moment before the next try, or until the leader changes. Fails if Raft has stopped,
+    /// because the wait would then end at once and the caller would spin.
+    pub(super) async fn pause(&self) -> Result<(), ProposeError> {
+        let mut metrics = self.raft.server_metrics();
+        let leader = metrics.borrow_watched().current_leader;
+        let changed = metrics.wait_until(|now| now.current_leader != leader);
+        match Box::pin(timeout(RETRY, changed)).await {
+            Ok(Err(_)) => Err(ProposeError::Stopped),
+            Ok(Ok(_)) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), TryError> {
+        if members::has_lost_quorum(&self.raft) {
+            // What is taken now could be done much later, when nobody waits for it.
+            return Err(TryError::NotTaken);
+        }
+        let again = self.may_forward(&command).then(|| Arc::clone(&command));
+        let written = self.gather.write(Proposal(command)).await;
+        let leader = match written.map_err(|_: Ended| TryError::Stopped)? {
+            Ok(response) => {
+                let outcome = response.data.0.expect("a command has an outcome");
+                return Ok((response.log_id.index(), outcome));
+            }
+            Err(ClientWriteError::ForwardToLeader(leader)) => leader,
+            Err(_) => return Err(TryError::Unknown),
+        };
+        let Some((id, member)) = leader.leader_id.zip(leader.leader_node) else {
+            // The office may have been lost with the command in the log already.
+            return Err(TryError::Unknown);
+        };
+        let Some(command) = again else { return Err(TryError::NotTaken) };
+        // Boxed: a call to another node is some kilobytes of future, which the leader's own proposals would carry, too.
+        match Box::pin(self.peers.propose(id, &member, &command)).await {
+            Ok(done) => Ok(done),
+            Err(ForwardError::NotTaken) => Err(TryError::NotTaken),
+            Err(ForwardError::Unknown) => Err(TryError::Unknown),
+        }
+    }
+
+    /// Returns once this manager leads, if nobody else takes part. Asked at a start, when nothing else
+    /// knows yet who takes part.
+    pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
+        // A new manager's log may end at the first membership, whose only node is the founder.
+        let own = *self.raft.node_id();
+        let is_alone = self.raft.with_raft_state(move |state| {
+            state.membership_state.effective().membership().nodes().map(|(id, _)| *id).eq([own])
+        });
+        match is_alone.await {
+            Ok(true) => self.lead().await,
+            Ok(false) => Ok(()),
+            Err(_) => Err(ProposeError::Stopped),
+        }
+    }
+
+    /// Why nobody answered, and nothing was done.
+    pub(super) fn unanswered(&self) -> ProposeError {
+        if self.is_alone() { ProposeError::Busy } else { ProposeError::NoLeader }
+    }
+
+    /// Whether nobody else takes part.
+    pub fn is_alone(&self) -> bool {
+        !self.has_peers()
+    }
+
+    /// Returns once this manager has a vote, and the change of the voters is committed.
+    pub async fn voting(&self) {
+        let own = *self.raft.node_id();
+        let mut metrics = self.raft.server_metrics();
+        let votes = |metrics: &ServerMetrics| {
+            let sets = metrics.committed_membership_config.membership().get_joint_config();
+            matches!(sets.as_slice(), [voters] if voters.contains(&own))
+        };
+        while !votes(&metrics.borrow_watched()) {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn has_peers(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().nth(1).is_some()
+    }
+
+    /// A view that reflects everything acknowledged before this call, by whichever manager.
+    pub async fn read(&self) -> Result<View, ProposeError> {
+        self.catch_up().await?;
+        Ok(self.view())
+    }
+
+    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    pub async fn catch_up(&self) -> Result<u64, ProposeError> {
+        let deadline = end();
+        loop {
+            match timeout_at(deadline, self.catch_up_once()).await {
+                Ok(Ok(())) => return Ok(self.applied_index()),
+                Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
+                Ok(Err(_)) if Instant::now() + RETRY < deadline => self.pause().await?,
+                Ok(Err(_)) | Err(_) => return Err(self.unanswered()),
+            }
+        }
+    }
+
+    /// A view as new as somebody needs it.
+    pub async fn read_as(&self, freshness: Freshness) -> Result<View, ProposeError> {
+        match freshness {
+            Freshness::Newest => return self.read().await,
+            Freshness::AtLeast(wanted) if wanted > self.applied_index() => {
+                let reached = Box::pin(timeout_at(end(), self.reach(wanted))).await;
+                let behind = |_| ProposeError::Behind { index: self.view().state.index(), wanted };
+                reached.map_err(behind)?.map_err(|Ended| ProposeError::Stopped)?;
+            }
+            Freshness::AtLeast(_) | Freshness::Own => {}
+        }
+        Ok(self.view())
+    }
+
+    async fn catch_up_once(&self) -> Result<(), TryError> {
+        #[cfg(debug_assertions)]
+        if planted::on(if self.standing().is_leader {
+            Bug::StaleReadByOldLeader
+        } else {
+            Bug::StaleReadByFollower
+        }) {
+            return Ok(());
+        }
+        match self.reads.distance().await {
+            Distance::Here => Ok(()),
+            Distance::Index(index) => self.reach(index).await.map_err(|Ended| TryError::Stopped),
+            Distance::Unknown => Err(TryError::NotTaken),
+            Distance::Stopped => Err(TryError::Stopped),
+        }
+    }
+
+    /// Returns once the entry with this index is applied here.
+    async fn reach(&self, index: u64) -> Result<(), Ended> {
+        let mut applied = self.raft.watch_apply_progress();
+        let reached = applied.wait_until(|id| id.is_some_and(|id| id.index() >= index)).await;
+        reached.map(drop).map_err(|_| Ended)
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.look(View::applied_index)
+    }
+
+    /// How Raft stands, as this manager sees it.
+    pub fn standing(&self) -> Standing {
+        let mut standing = members::standing(&self.raft);
+        let silent = match (standing.is_leader, standing.members.len()) {
+            (true, 1) => 0,
+            (true, _) => standing.millis_since_quorum.unwrap_or(u64::MAX),
+            (false, _) => self.door.heard.silence(),
+        };
+        // Raft itself keeps the name of a leader that is long gone.
+        standing.leader = standing.leader.filter(|_| silent < LEADER_SILENT_MS);
+        if *self.leads.borrow() {
+            // Who never answered this leader is silent since it leads.
+            let leads_for = self.office.silence();
+            for member in &mut standing.members {
+                member.silent_millis.get_or_insert(leads_for);
+            }
+        }
+        standing
+    }
+
+    /// Whether this manager leads: told of every change.
+    pub fn leads(&self) -> watch::Receiver<bool> {
+        self.leads.clone()
+    }
+
+    /// Changes the membership, provided that it is still the one at `index`.
+    pub async fn change_members(
+        &self,
+        index: u64,
+        change: MemberChange,
+    ) -> Result<(), MemberChangeError> {
+        members::change(&self.raft, index, change).await
+    }
+
+    /// On the leader: returns the members that answer a fresh round of heartbeats.
+    pub async fn heartbeat_round(&self) -> BTreeSet<u64> {
+        members::heartbeat_round(&self.raft).await
+    }
+
+    /// Transfers leadership to another voter, and returns whether one has taken it.
+    pub async fn hand_over(&self) -> bool {
+        let managers = self.with_state(State::recorded_managers);
+        let leaving = managers.iter().filter(|one| one.seat.demotion.is_some());
+        leadership::hand_over(&self.raft, &leaving.map(|one| one.raft_id).collect::<Vec<_>>()).await
+    }
+
+    /// The newest view on this manager, however old it is.
+    pub fn view(&self) -> View {
+        self.look(View::clone)
+    }
+
+    /// The feature level, as of the newest view.
+    pub fn level(&self) -> Level {
+        self.with_state(State::level)
+    }
+
+    /// A short look at the newest state here, without a copy of it. Nothing is applied meanwhile.
+    ///
+    /// `look` must not ask consensus anything, not even the time: it would wait behind an entry that waits for it.
+    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        self.look(|view| look(&view.state))
+    }
+
+    /// A look within a look hangs only if another thread applies an entry just then. So tests refuse it always.
+    fn look<T>(&self, look: impl FnOnce(&View) -> T) -> T {
+        thread_local!(static IS_LOOKING: Cell<bool> = const { Cell::new(false) });
+        debug_assert!(!IS_LOOKING.replace(true), "the state is not locked twice by one thread");
+        let seen = look(&self.views.borrow());
+        debug_assert!(IS_LOOKING.replace(false));
+        seen
+    }
+
+    /// The time now, as a command is stamped with it.
+    pub fn now(&self) -> Timestamp {
+        self.stamps.next(self.clock())
+    }
+
+    /// The latest stamp that was applied here.
+    pub fn clock(&self) -> Timestamp {
+        self.with_state(State::clock)
+    }
+
+    /// Told of every view in which there is something else to run, or something else to read for what
+    /// runs.
+    pub fn views(&self) -> watch::Receiver<View> {
+        self.views.clone()
+    }
+
+    /// What happens, for those who watch.
+    pub fn events(&self) -> &Events {
+        &self.events
+    }
+
+    /// Returns once there is a snapshot of everything applied before this call.
+    pub async fn snapshot_now(&self) -> Result<(), ProposeError> {
+        let wanted = self.view().applied;
+        let mut metrics = self.raft.metrics();
+        let mut written = pin!(async {
+            while metrics.borrow_watched().snapshot < wanted {
+                metrics.changed().await.map_err(|_| ProposeError::Stopped)?;
+            }
+            Ok(())
+        });
+        loop {
+            // Raft forgets this while it writes an older one, so it is asked until there is one.
+            self.raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
+            if let Ok(written) = timeout(SNAPSHOT_RETRY, &mut written).await {
+                return written;
+            }
+        }
+    }
+
+    /// Drops what the newest snapshot covers from the log, but for its last entry.
+    pub async fn purge_behind_snapshot(&self) -> Result<(), ProposeError> {
+        let snapshot = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index());
+        let Some(upto) = snapshot.and_then(|index| index.checked_sub(1)) else { return Ok(()) };
+        self.raft.trigger().purge_log(upto).await.map_err(|_| ProposeError::Stopped)
+    }
+
+    /// The way to have the log go on under the newest disk key.
+    pub fn log_renewal(&self) -> &Renewal {
+        &self.log.renewal
+    }
+
+    /// The oldest disk key that any of the log is under.
+    pub fn oldest_disk_key(&self) -> Option<usize> {
+        self.log.reader.oldest_generation()
+    }
+
+    /// Ends taking part. What was acknowledged stays.
+    pub async fn stop(&self) {
+        if let Err(failed) = self.raft.shutdown().await {
+            tracing::warn!(error = %failed, "raft did not end cleanly");
+        }
+    }
+}

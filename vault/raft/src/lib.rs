@@ -1,0 +1,40 @@
+//! Consensus: openraft over our log, our snapshots and our types. Nothing outside this module names it.
+
+pub mod adopt;
+mod codec;
+mod config;
+mod consensus;
+mod deadline;
+pub mod events;
+mod gather;
+mod housekeeping;
+mod leadership;
+mod machine;
+mod members;
+mod network;
+mod opened_log;
+mod reads;
+mod recover;
+mod start_error;
+mod store;
+mod types;
+
+/// Under which name the library below logs.
+pub const LOG_TARGET: &str = "openraft";
+
+pub use adopt::{IncompleteError, ViewReader, adopt};
+pub use codec::CodecError;
+pub use codec::audit::{report_from as audit_report_from, report_to as audit_report_to};
+pub use codec::delivery::{decode_volume_report, encode_volume_report};
+pub use consensus::{Consensus, ProposeError, Start};
+pub use deadline::one_call;
+pub use machine::{RestoreError, View};
+pub use members::{MemberChange, MemberChangeError, MemberStatus, Standing};
+pub use network::{Door, carried_from, carried_to};
+pub use reads::Freshness;
+pub use recover::{Remains, Store};
+pub use start_error::StartError;
+pub use store::EntryError;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,299 @@
+//! Who takes part in Raft, and changing that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_tls::Dialer;
+use openraft::async_runtime::{Instant, WatchReceiver};
+use openraft::error::{ClientWriteError, Fatal, RaftError};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, Raft, ServerState};
+use tokio::time::sleep;
+
+use super::machine::Machine;
+use super::types::{Member, StoredMembership, Types, member_list};
+
+/// The pause between two checks for answers to a round of heartbeats.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+
+/// How Raft stands, as this manager sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Standing {
+    pub term: u64,
+    /// The leader's Raft ID, where one is known.
+    pub leader: Option<u64>,
+    pub is_leader: bool,
+    /// The last entry of this manager's log.
+    pub last_index: u64,
+    pub applied_index: u64,
+    pub snapshot_index: u64,
+    /// On the leader: since when no majority has answered. Never, while nobody else has a vote.
+    pub millis_since_quorum: Option<u64>,
+    /// Whether the set of voters is in the middle of a change.
+    pub is_changing: bool,
+    /// The log index of the newest membership, which `members` describes.
+    pub membership_index: u64,
+    pub is_membership_committed: bool,
+    pub members: Vec<MemberStatus>,
+}
+
+/// One manager in Raft's membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    pub raft_id: u64,
+    pub node_id: String,
+    pub addr: String,
+    pub keys: Vec<KeyPin>,
+    pub is_voter: bool,
+    /// Whether it votes only until the change that is under way is done.
+    pub is_going: bool,
+    /// Whether it votes beside those that were there before, who have not all agreed to that yet.
+    pub is_coming: bool,
+    /// On the leader: the last entry that this manager is known to have on disk.
+    pub matched: Option<u64>,
+    /// On the leader: milliseconds since it last answered, or since this manager leads.
+    pub silent_millis: Option<u64>,
+}
+
+/// A change of the membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberChange {
+    /// Makes these the voters. Former voters leave the membership.
+    SetVoters(BTreeSet<u64>),
+    /// Updates a member's address and keys, or adds it as a learner.
+    SetMember(ListedManager),
+    RemoveLearner(u64),
+}
+
+/// A change of the members that did not happen.
+#[derive(Debug, thiserror::Error)]
+pub enum MemberChangeError {
+    #[error("this manager is not the leader")]
+    NotLeader,
+    #[error("another change of the managers is under way")]
+    Busy,
+    #[error("no other manager took over as the leader")]
+    NoSuccessor,
+    #[error("the managers did not change: {0}")]
+    Failed(String),
+}
+
+impl Standing {
+    /// Whether this is a leader that no majority has answered for a while.
+    pub fn has_lost_quorum(&self) -> bool {
+        self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)
+    }
+
+    /// The leader as a member.
+    pub fn leader_member(&self) -> Option<&MemberStatus> {
+        self.of_raft_id(self.leader?)
+    }
+
+    /// A member by its Raft ID.
+    pub fn of_raft_id(&self, raft_id: u64) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.raft_id == raft_id)
+    }
+
+    /// Whether nobody else has a vote, so that this manager's log is the newest there is.
+    pub fn is_only_voter(&self, raft_id: u64) -> bool {
+        let mut voters = self.members.iter().filter(|member| member.is_voter);
+        voters.next().is_some_and(|one| one.raft_id == raft_id) && voters.next().is_none()
+    }
+
+    /// Whether the newest membership gives this manager a vote.
+    pub fn is_voter(&self, raft_id: u64) -> bool {
+        self.of_raft_id(raft_id).is_some_and(|member| member.is_voter)
+    }
+
+    /// A member by its node.
+    pub fn of_node(&self, node_id: &str) -> Option<&MemberStatus> {
+        self.members.iter().find(|member| member.node_id == node_id)
+    }
+}
+
+/// Returns once who takes part, as log and snapshot say, is shown by the metrics, too: a manager of several
+/// would take itself for a lone one until then.
+pub(super) async fn show(raft: &Raft<Types, Machine>) -> Result<(), Fatal<Types>> {
+    let known = raft
+        .with_raft_state(|state| state.membership_state.effective().membership().nodes().count())
+        .await?;
+    let mut metrics = raft.server_metrics();
+    while metrics.borrow_watched().membership_config.membership().nodes().count() < known {
+        if metrics.changed().await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Keeps the dialer's peers in step with the memberships in the log, starting with the present ones.
+pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
+    let mut metrics = raft.server_metrics();
+    let publish = move |metrics: super::types::ServerMetrics| {
+        let newest = member_list(&metrics.membership_config);
+        let committed = member_list(&metrics.committed_membership_config).members;
+        dialer.update(|peers| peers.set_logged(newest, committed));
+    };
+    publish(metrics.borrow_watched().clone());
+    tokio::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let now = metrics.borrow_watched().clone();
+            publish(now);
+        }
+    });
+}
+
+/// Sends a round of heartbeats, and returns the members that answer it, including the leader.
+pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
+    let (start, own) = (tokio::time::Instant::now(), *raft.node_id());
+    let answered_within = |millis: u64| -> BTreeSet<u64> {
+        let members = standing(raft).members.into_iter();
+        let members =
+            members.filter(|one| one.silent_millis.is_some_and(|silent| silent <= millis));
+        members.map(|one| one.raft_id).chain([own]).collect()
+    };
+    let expected = answered_within(RESPONSIVE_MS);
+    // If Raft has stopped, no one answers.
+    raft.trigger().heartbeat().await.ok();
+    loop {
+        sleep(CHECK_EVERY).await;
+        let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let answered = answered_within(elapsed);
+        if answered.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
+            return answered;
+        }
+    }
+}
+
+/// The same, without all else. It is asked for each command.
+pub(super) fn has_lost_quorum(raft: &Raft<Types, Machine>) -> bool {
+    let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
+    // Nobody but a leader is acknowledged anything.
+    let is_old =
+        acked.is_some_and(|acked| acked.elapsed() >= Duration::from_millis(LEADER_SILENT_MS));
+    is_old && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
+}
+
+/// Whether nobody else has a vote. Raft asks nobody then, and takes no note of its own consent.
+fn is_only_voter(raft: &Raft<Types, Machine>, members: &StoredMembership) -> bool {
+    members.membership().voter_ids().eq([*raft.node_id()])
+}
+
+pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
+    // Copied at once: Raft's core waits while it is borrowed.
+    let metrics = raft.metrics().borrow_watched().clone();
+    let membership = metrics.membership_config.membership();
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    let before = membership.get_joint_config().first().cloned().unwrap_or_default();
+    let next = membership.get_joint_config().last().cloned().unwrap_or_default();
+    let beat = metrics.heartbeat.clone().unwrap_or_default();
+    let matched = metrics.replication.clone().unwrap_or_default();
+    let members = membership.nodes().map(|(id, member)| MemberStatus {
+        raft_id: *id,
+        node_id: member.node_id.clone(),
+        addr: member.addr.clone(),
+        keys: member.keys.clone(),
+        is_voter: voters.contains(id),
+        is_going: voters.contains(id) && !next.contains(id),
+        is_coming: voters.contains(id) && !before.contains(id),
+        matched: matched.get(id).copied().flatten().map(|id| id.index()),
+        silent_millis: beat
+            .get(id)
+            .copied()
+            .flatten()
+            .map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+    });
+    Standing {
+        term: metrics.current_term,
+        leader: metrics.current_leader,
+        is_leader: metrics.state == ServerState::Leader,
+        last_index: metrics.last_log_index.unwrap_or(0),
+        applied_index: metrics.last_applied.map_or(0, |id| id.index()),
+        snapshot_index: metrics.snapshot.map_or(0, |id| id.index()),
+        millis_since_quorum: metrics.last_quorum_acked.map(|at| {
+            let millis = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+            if is_only_voter(raft, &metrics.membership_config) { 0 } else { millis }
+        }),
+        is_changing: membership.get_joint_config().len() > 1,
+        membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index()),
+        is_membership_committed: metrics.membership_config.log_id()
+            == metrics.committed_membership_config.log_id(),
+        members: members.collect(),
+    }
+}
+
+/// Changes the membership, provided that it is still the one at `index`.
+pub(super) async fn change(
+    raft: &Raft<Types, Machine>,
+    index: u64,
+    change: MemberChange,
+) -> Result<(), MemberChangeError> {
+    let last_membership_log_id = *raft.metrics().borrow_watched().membership_config.log_id();
+    if last_membership_log_id.map(|id| id.index()) != Some(index) {
+        return Err(MemberChangeError::Busy);
+    }
+    let change = match change {
+        MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
+        MemberChange::SetMember(one) => {
+            ChangeMembers::SetNodes(BTreeMap::from([(one.raft_id, Member::from(one))]))
+        }
+        MemberChange::RemoveLearner(raft_id) => ChangeMembers::RemoveNodes([raft_id].into()),
+    };
+    let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id }];
+    outcome(raft.change_membership_if(change, false, unchanged).await)
+}
+
+fn outcome<T>(
+    changed: Result<T, RaftError<Types, ClientWriteError<Types>>>,
+) -> Result<(), MemberChangeError> {
+    match changed {
+        Ok(_) => Ok(()),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+            Err(MemberChangeError::NotLeader)
+        }
+        Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
+            let text = error.to_string();
+            match error {
+                openraft::error::ChangeMembershipError::InProgress(_) => {
+                    Err(MemberChangeError::Busy)
+                }
+                _ => Err(MemberChangeError::Failed(text)),
+            }
+        }
+        Err(other) => Err(MemberChangeError::Failed(other.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manager_is_the_only_voter_beside_those_that_still_catch_up() {
+        let member = |raft_id, is_voter| MemberStatus {
+            raft_id,
+            node_id: String::new(),
+            addr: String::new(),
+            keys: Vec::new(),
+            is_voter,
+            is_going: false,
+            is_coming: false,
+            matched: None,
+            silent_millis: None,
+        };
+        for (members, expected) in [
+            (vec![], false),
+            (vec![member(1, true)], true),
+            (vec![member(1, true), member(2, false)], true),
+            (vec![member(1, true), member(2, true)], false),
+            (vec![member(1, false), member(2, true)], false),
+        ] {
+            let standing = Standing { members, ..Standing::default() };
+            assert_eq!(standing.is_only_voter(1), expected, "{:?}", standing.members);
+        }
+    }
+}

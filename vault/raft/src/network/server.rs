@@ -1,0 +1,407 @@
+//! Raft's calls as they come in. The gate has already seen that a manager of this cluster calls.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use coffer_core::feature::Level;
+use coffer_core::id::NodeId;
+use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
+use coffer_core::node::KeyPin;
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_os::clock::Stamps;
+use coffer_os::error_chain::chain;
+use coffer_os::{entropy, simulation};
+use coffer_proto::v1;
+use coffer_proto::v1::raft_server::Raft as RaftCalls;
+use coffer_storage::folder::Folder;
+use coffer_storage::keys::Keys;
+use coffer_storage::log::Position;
+use coffer_tls::Dialer;
+use coffer_tls::peer::Proven;
+use futures_util::{Stream, StreamExt};
+use openraft::error::{ClientWriteError, RaftError};
+use openraft::raft::AppendEntriesRequest;
+use openraft::{Raft, ReadPolicy};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::envelope::Envelope;
+use super::late::Late;
+use super::wire;
+use crate::codec::{self, CodecError};
+use crate::machine::{DRAFT_SUFFIX, Draft, Machine, Snapshot, SnapshotFile, View, read_view};
+use crate::types::{Proposal, Types, log_id};
+
+/// Appends of one stream that wait for Raft; the sender waits beyond.
+const APPENDS_WAITING: usize = 16;
+
+/// When something happened last (a leader was heard, say), in milliseconds since this was made.
+#[derive(Clone)]
+pub(crate) struct Heard(Arc<(Instant, AtomicU64)>);
+
+impl Heard {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new((Instant::now(), AtomicU64::new(0))))
+    }
+
+    fn millis(&self) -> u64 {
+        u64::try_from(self.0.0.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn now(&self) {
+        self.0.1.store(self.millis(), Ordering::Relaxed);
+    }
+
+    /// How long ago that is.
+    pub(crate) fn silence(&self) -> u64 {
+        self.millis().saturating_sub(self.0.1.load(Ordering::Relaxed))
+    }
+}
+
+/// Where Raft's calls come in.
+#[derive(Clone)]
+pub struct Door {
+    pub(crate) raft: Raft<Types, Machine>,
+    pub(crate) own: Envelope,
+    /// Where a snapshot is put down while it comes in.
+    pub(crate) snapshots: Arc<dyn Folder>,
+    pub(crate) keys: Arc<Keys>,
+    /// The leader's time, for commands that were handed on.
+    pub(crate) stamps: Arc<Stamps>,
+    pub(crate) views: watch::Receiver<View>,
+    /// When a leader was heard last.
+    pub(crate) heard: Heard,
+    pub(crate) late: Late,
+    /// From whom calls are taken.
+    pub(crate) dialer: Arc<Dialer>,
+}
+
+/// The manager that made a call.
+#[derive(Clone, Copy)]
+struct Sender {
+    raft_id: u64,
+    key: KeyPin,
+}
+
+fn garbled(error: CodecError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Raft has ended here.
+fn ended(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+impl Door {
+    /// Returns the caller, provided that it is the member that it claims to be.
+    fn enter<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
+        let raft_id = self.own.open(request.metadata())?;
+        let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+        let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
+        if !self.dialer.is_raft_started() {
+            return Err(Status::unavailable("this manager is starting"));
+        }
+        let sender = Sender { raft_id, key };
+        self.member(sender)?;
+        Ok(sender)
+    }
+
+    /// Returns the node ID of a sender. Streams ask again for each message, because a member may be
+    /// removed or change its key while they are open.
+    fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
+        match self.dialer.peer_with(sender.key) {
+            #[cfg(debug_assertions)]
+            Some((id, _))
+                if planted::on(Bug::DemotedVoterShutOut)
+                    && self
+                        .views
+                        .borrow()
+                        .state
+                        .node(id)
+                        .is_some_and(|node| node.seat.demotion.is_some()) =>
+            {
+                Err(Status::permission_denied("the caller was demoted"))
+            }
+            Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
+            #[cfg(debug_assertions)]
+            _ if planted::on(Bug::RemovedMemberBelieved)
+                || planted::on(Bug::DemotedMemberBelieved) =>
+            {
+                Ok(None)
+            }
+            Some(_) => Err(Status::permission_denied("the peer key is another manager's")),
+            None => Err(Status::permission_denied("the caller is not a member of Raft")),
+        }
+    }
+
+    /// Flushes the keys that the leader sent ahead of entries or a snapshot.
+    async fn take_keys(&self, sent: Vec<v1::DataKey>) -> Result<(), Status> {
+        if sent.is_empty() {
+            return Ok(());
+        }
+        let (sent, keys) = (wire::carried_from(sent)?, Arc::clone(&self.keys));
+        let in_use = self.views.borrow().state.epoch();
+        let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
+        taken.map_err(ended)?.map_err(|error| Status::internal(chain(&error)))
+    }
+
+    /// Checks one request of an append stream, and takes its keys.
+    async fn accept(
+        &self,
+        from: Sender,
+        mut request: v1::RaftAppendRequest,
+    ) -> Result<AppendEntriesRequest<Types>, Status> {
+        self.member(from)?;
+        speaks_for(from, request.vote.as_ref())?;
+        self.heard.now();
+        let keys = std::mem::take(&mut request.keys);
+        let append = wire::append_from(request).map_err(garbled)?;
+        self.take_keys(keys).await?;
+        Ok(append)
+    }
+
+    /// The same for a call that speaks for a vote. Nobody votes or leads in another's name.
+    fn enter_as<T>(&self, request: &Request<T>, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
+        speaks_for(self.enter(request)?, vote)
+    }
+}
+
+/// Whether a vote is that of the manager that shows it.
+fn speaks_for(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
+    if vote.is_none_or(|vote| vote.node == from.raft_id) {
+        Ok(())
+    } else {
+        Err(Status::permission_denied("the vote is another manager's"))
+    }
+}
+
+impl Door {
+    /// Reads a snapshot that came in.
+    async fn read_whole(&self, name: &str) -> Result<View, Status> {
+        let (folder, name) = (Arc::clone(&self.snapshots), name.to_owned());
+        let (ring, cluster) = (self.keys.ring(), self.own.cluster);
+        let read = move || read_view(&name, folder.as_ref(), &ring, cluster);
+        let read = simulation::blocking(read).await;
+        let read = read.map_err(|error| Status::internal(format!("snapshot: {error}")))?;
+        read.map_err(|error| Status::invalid_argument(error.to_string()))
+    }
+}
+
+type Appended = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendResponse, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl RaftCalls for Door {
+    type AppendStream = Appended;
+
+    async fn vote(
+        &self,
+        request: Request<v1::RaftVoteRequest>,
+    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        self.enter_as(&request, request.get_ref().vote.as_ref())?;
+        let message = request.into_inner();
+        let is_rehearsal = message.is_rehearsal;
+        let asked = wire::ask_from(message).map_err(garbled)?;
+        let answer = if is_rehearsal {
+            self.raft.pre_vote(asked).await
+        } else {
+            self.raft.vote(asked).await
+        };
+        Ok(Response::new(wire::granted_to(&answer.map_err(ended)?)))
+    }
+
+    async fn heartbeat(
+        &self,
+        request: Request<v1::RaftAppendRequest>,
+    ) -> Result<Response<v1::RaftAppendResponse>, Status> {
+        self.enter_as(&request, request.get_ref().vote.as_ref())?;
+        self.heard.now();
+        let append = wire::append_from(request.into_inner()).map_err(garbled)?;
+        let previous = append.prev_log_id;
+        let last = append.entries.last().map(|entry| entry.log_id).or(previous);
+        let answer = self.raft.append_entries(append).await.map_err(ended)?;
+        // Without an entry before, there is nothing to conflict with.
+        let before = previous.unwrap_or_else(|| log_id(Position { term: 0, node: 0, index: 0 }));
+        let result = answer.into_stream_result(Some(before), last);
+        Ok(Response::new(wire::appended_to(&result)))
+    }
+
+    async fn append(
+        &self,
+        request: Request<Streaming<v1::RaftAppendRequest>>,
+    ) -> Result<Response<Appended>, Status> {
+        let from = self.enter(&request)?;
+        let (sender, appends) = mpsc::channel::<AppendEntriesRequest<Types>>(APPENDS_WAITING);
+        tokio::spawn(read_appends(self.clone(), from, request.into_inner(), sender));
+        let answers = self.raft.stream_append(ReceiverStream::new(appends));
+        let answers = answers.map(|answer| match answer {
+            Ok(result) => Ok(wire::appended_to(&result)),
+            Err(fatal) => Err(ended(fatal)),
+        });
+        Ok(Response::new(answers.boxed()))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<v1::RaftSnapshotPiece>>,
+    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+        let from = self.enter(&request)?;
+        let mut pieces = request.into_inner();
+        let first = pieces.message().await?.and_then(|piece| piece.piece);
+        let Some(v1::raft_snapshot_piece::Piece::Head(mut head)) = first else {
+            return Err(Status::invalid_argument("a snapshot starts with its head"));
+        };
+        speaks_for(from, head.vote.as_ref())?;
+        let keys = std::mem::take(&mut head.keys);
+        let (vote, meta) = wire::meta_from(head).map_err(garbled)?;
+        self.take_keys(keys).await?;
+        let incoming = Incoming::new(&self.snapshots);
+        incoming.fill(&mut pieces).await?;
+        // All of it is read before Raft sees it: one that Raft cannot take up would end this manager.
+        let view = self.read_whole(incoming.0.name()).await?;
+        if view.meta() != meta {
+            return Err(Status::invalid_argument("snapshot: not the one that its head announces"));
+        }
+        let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
+        let file =
+            SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
+        let snapshot = Snapshot { meta, snapshot: file };
+        self.member(from)?;
+        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(ended)?;
+        Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&answer.vote)) }))
+    }
+
+    async fn hand_over(
+        &self,
+        request: Request<v1::RaftHandOverRequest>,
+    ) -> Result<Response<v1::RaftHandOverResponse>, Status> {
+        self.enter_as(&request, request.get_ref().from.as_ref())?;
+        let asked = wire::hand_over_from(request.into_inner()).map_err(garbled)?;
+        let answer = self.raft.handle_transfer_leader(asked).await.map_err(ended)?;
+        Ok(Response::new(v1::RaftHandOverResponse { taken: answer.is_ok() }))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<v1::ReadIndexRequest>,
+    ) -> Result<Response<v1::ReadIndexResponse>, Status> {
+        self.enter(&request)?;
+        let late = self.late.count();
+        match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+            Ok(_) if self.late.count() != late => Err(not_the_leader()),
+            Ok((read, _)) => Ok(Response::new(v1::ReadIndexResponse { index: read.index() })),
+            Err(RaftError::APIError(_)) => Err(not_the_leader()),
+            Err(RaftError::Fatal(fatal)) => Err(ended(fatal)),
+        }
+    }
+
+    async fn propose(
+        &self,
+        request: Request<v1::ProposeRequest>,
+    ) -> Result<Response<v1::ProposeResponse>, Status> {
+        let from = self.member(self.enter(&request)?)?;
+        let command = request.into_inner().command;
+        let command = command.ok_or_else(|| Status::invalid_argument("no command"))?;
+        let mut command = codec::command_from(command, Level::known()).map_err(garbled)?;
+        let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
+        if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
+            return Err(Status::permission_denied("this manager may not propose that change"));
+        }
+        let applied = self.views.borrow().state.clock();
+        command.at = self.stamps.next(applied);
+        #[cfg(debug_assertions)]
+        let from = match &command.actor {
+            Some(actor) if planted::on(Bug::ForwardedCallerBelieved) => actor.node,
+            _ => from,
+        };
+        if let Some(actor) = &mut command.actor {
+            // Who handed it on answers for the rest of what it says.
+            actor.node = from;
+        }
+        match self.raft.client_write(Proposal(Arc::new(command))).await {
+            Ok(written) => {
+                let outcome = written.data.0.expect("a command has an outcome");
+                let outcome = Some(codec::outcome_to(&outcome));
+                Ok(Response::new(v1::ProposeResponse { index: written.log_id.index(), outcome }))
+            }
+            // The office may have been lost with the command in the log: that is not for us to say.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                Err(Status::aborted("this manager is not the leader"))
+            }
+            Err(RaftError::APIError(other)) => Err(Status::internal(other.to_string())),
+            Err(RaftError::Fatal(fatal)) => Err(ended(fatal)),
+        }
+    }
+}
+
+fn not_the_leader() -> Status {
+    Status::failed_precondition("this manager is not the leader")
+}
+
+/// Hands appends over until the stream ends or says something that does not read.
+async fn read_appends(
+    door: Door,
+    from: Sender,
+    mut requests: Streaming<v1::RaftAppendRequest>,
+    appends: mpsc::Sender<AppendEntriesRequest<Types>>,
+) {
+    while let Ok(Some(request)) = requests.message().await {
+        match door.accept(from, request).await {
+            Ok(append) => {
+                if appends.send(append).await.is_err() {
+                    return;
+                }
+            }
+            // Every change of the leader's peer key ends its stream this way.
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return tracing::info!(
+                    from = from.raft_id,
+                    error = status.message(),
+                    "entries are refused"
+                );
+            }
+            Err(status) => {
+                return tracing::warn!(
+                    from = from.raft_id,
+                    error = status.message(),
+                    "cannot accept entries"
+                );
+            }
+        }
+    }
+}
+
+/// A snapshot that comes in: a draft, removed if it is not taken up.
+struct Incoming(Arc<Draft>, Arc<dyn Folder>);
+
+impl Incoming {
+    fn new(folder: &Arc<dyn Folder>) -> Self {
+        let number = u64::from_le_bytes(entropy::random());
+        let name = format!("incoming-{number:016x}{DRAFT_SUFFIX}");
+        Self(Draft::new(folder, name), Arc::clone(folder))
+    }
+
+    async fn fill(&self, pieces: &mut Streaming<v1::RaftSnapshotPiece>) -> Result<(), Status> {
+        let failed = |error: std::io::Error| Status::internal(format!("snapshot: {error}"));
+        let file = self.1.create(self.0.name()).map_err(failed)?;
+        let mut length = 0_u64;
+        while let Some(piece) = pieces.message().await? {
+            let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
+                return Err(Status::invalid_argument("a snapshot has one head"));
+            };
+            let more = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            let next = length.saturating_add(more);
+            if next > SNAPSHOT_FILE_BYTES_MAX {
+                return Err(Status::resource_exhausted("the snapshot is larger than any may be"));
+            }
+            let (file, at) = (Arc::clone(&file), length);
+            let written = simulation::blocking(move || file.write_at(at, &bytes)).await;
+            written.flatten().map_err(failed)?;
+            length = next;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,140 @@
+//! A cluster that lost its quorum, taken up by one manager: all that its disk holds, entries whose outcome
+//! nobody knows among them, as a snapshot in which it is the only voter.
+
+use std::io;
+use std::sync::Arc;
+
+use coffer_audit::Audit;
+use coffer_core::command::{Action, Command, Outcome};
+use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::seat::SeatChange;
+use coffer_core::time::Timestamp;
+use coffer_os::entropy;
+use coffer_storage::folder::Folder;
+use coffer_storage::keys::Keys;
+use coffer_storage::log::{self, Chance, LogKey};
+use coffer_storage::watch::Pulse;
+use openraft::RaftLogReader;
+use openraft::storage::RaftLogStorage;
+
+use super::machine::{Done, Machine, Shelf, View, write_view};
+use super::start_error::StartError;
+use super::store::LogStore;
+use super::types::{LeaderId, LogId, StoredMembership, Vote, sole_voter};
+
+/// Where a manager's store lies.
+pub struct Store {
+    pub cluster: ClusterId,
+    pub keys: Arc<Keys>,
+    pub log_key: LogKey,
+    pub log_place: log::Place,
+    pub log_options: log::Options,
+    pub snapshot_folder: Arc<dyn Folder>,
+    pub audit: Audit,
+}
+
+/// What a manager's disk holds, whatever the others hold.
+pub struct Remains {
+    pub term: u64,
+    pub last_index: u64,
+    /// When the last entry was stamped.
+    pub at: Timestamp,
+    /// The managers, by their nodes' IDs.
+    pub members: Vec<String>,
+    view: View,
+    vote_term: u64,
+}
+
+impl Store {
+    /// Reads the newest snapshot and all of the log.
+    pub async fn remains(self) -> Result<Remains, StartError> {
+        let Self { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = self;
+        let shelf = Shelf { folder: snapshot_folder, keys, audit: audit.clone(), cluster };
+        let machine = Machine::restore(shelf)?;
+        let chance = Chance {
+            entropy: Box::new(entropy::random::<32>),
+            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
+            pulse: Pulse::default(),
+        };
+        let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
+        let (recovered, writer) = opened?;
+        let mut log = LogStore::new(recovered, writer)?;
+        let mut next = machine.applied_index().map_or(0, |index| index.saturating_add(1));
+        let mut done = Done::default();
+        loop {
+            let entries = log.limited_get_log_entries(next, u64::MAX).await;
+            let entries = entries.map_err(StartError::Remains)?;
+            let Some(last) = entries.last() else { break };
+            next = last.log_id.index().saturating_add(1);
+            for entry in entries {
+                machine.apply_one(entry, &mut done);
+            }
+        }
+        audit.written(done.audited());
+        let vote = log.read_vote().await.map_err(StartError::Remains)?;
+        let view = machine.views().borrow().clone();
+        let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
+        let members = view.membership.membership().nodes();
+        Ok(Remains {
+            term,
+            last_index: view.applied_index(),
+            at: view.state.clock(),
+            members: members.map(|(_, member)| member.node_id.clone()).collect(),
+            vote_term: vote.map_or(0, |vote| vote.leader_id.term).max(term),
+            view,
+        })
+    }
+}
+
+impl Remains {
+    /// Makes the other managers workers, and gives this one a new peer key. This is part of the
+    /// snapshot, so that no crash can leave the records of the old cluster in the new one.
+    fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
+        let admit = Action::ChangeSeat(id, raft_id, SeatChange::Admit { replaces: None, key });
+        for action in [Action::ForceNewCluster(id), admit] {
+            let command = Command { at: self.at, request: None, actor: None, action };
+            if self.view.state.apply(self.last_index, command).outcome != Outcome::Done {
+                return None;
+            }
+        }
+        let addr = self.view.state.node(id)?.addr.clone();
+        Some(ListedManager { id, raft_id, addr, keys: vec![key] })
+    }
+
+    /// Writes them into another place, as a cluster whose only manager has this peer key.
+    pub async fn write(
+        mut self,
+        to: Store,
+        (id, raft_id): (NodeId, u64),
+        key: KeyPin,
+    ) -> Result<(), StartError> {
+        let unlisted = || io::Error::other("this manager's log does not list it as a manager");
+        let own = self.fence_others(id, raft_id, key);
+        let membership = sole_voter(own.ok_or_else(|| StartError::Remains(unlisted()))?);
+        // Nobody else knows of this entry, and nobody else is asked any more.
+        let last = self
+            .view
+            .applied
+            .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
+        self.view.applied = Some(last);
+        self.view.membership = StoredMembership::new(Some(last), membership);
+        let Store { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = to;
+        let shelf = Shelf { folder: snapshot_folder, keys, audit, cluster };
+        let view = self.view;
+        let written = tokio::task::spawn_blocking(move || write_view(&view, &shelf)).await;
+        written.map_err(io::Error::other).flatten().map_err(StartError::Remains)?;
+        let chance = Chance {
+            entropy: Box::new(entropy::random::<32>),
+            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
+            pulse: Pulse::default(),
+        };
+        let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
+        let (recovered, writer) = opened?;
+        let mut log = LogStore::new(recovered, writer)?;
+        // The next term is above any that this manager ever took part in.
+        let vote = Vote::new(self.vote_term, raft_id);
+        log.save_vote(&vote).await.map_err(StartError::Remains)
+    }
+}

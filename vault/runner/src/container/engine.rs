@@ -1,0 +1,283 @@
+//! The local Docker Engine: what is asked of it. It decides nothing.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::service::{Port, Protocol, Signal, Word};
+use coffer_core::volume::OnRotation;
+use coffer_http::unix::{JSON, Local, LocalError, next, quoted};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use crate::limits::UNPACK_MAX;
+
+const TAR: &str = "application/x-tar";
+/// Docker's labels of a task's container.
+pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
+pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
+/// Waits before it asks again.
+pub(super) const AGAIN: Duration = Duration::from_millis(200);
+
+/// How long a container may take to stop and start, its own grace period included.
+const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
+/// The label by which a container opts in: `restart`, or the name of a signal.
+const OPT_IN: &str = "coffer.on-rotation";
+/// Labels of a container that Docker Swarm runs.
+const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
+
+/// A container that has volumes of one driver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeUser {
+    pub id: String,
+    pub name: String,
+    pub volumes: Vec<String>,
+    /// As the engine says it: `running`, `exited` and so on.
+    pub state: String,
+    pub labels: Value,
+}
+
+impl VolumeUser {
+    /// Returns whether it has processes, which may hold secrets.
+    pub fn is_alive(&self) -> bool {
+        ["running", "paused"].contains(&self.state.as_str())
+    }
+
+    pub fn on_rotation(&self) -> OnRotation {
+        match self.signal() {
+            _ if self.labels[OPT_IN] == "restart" => OnRotation::Restart,
+            Some(_) => OnRotation::Signal,
+            None => OnRotation::Nothing,
+        }
+    }
+
+    pub fn signal(&self) -> Option<Signal> {
+        Signal::parse(self.labels[OPT_IN].as_str()?).ok()
+    }
+
+    /// Returns whether it has the label, with a value that means nothing.
+    pub fn has_bad_label(&self) -> bool {
+        self.labels[OPT_IN].is_string() && self.on_rotation() == OnRotation::Nothing
+    }
+
+    /// Returns the ID of its service, if Docker Swarm runs it.
+    pub fn swarm_service(&self) -> Option<&str> {
+        self.labels[SWARM_SERVICE].as_str()
+    }
+
+    pub fn belongs_to_swarm(&self) -> bool {
+        self.swarm_service().is_some()
+    }
+}
+
+/// The way to it.
+#[derive(Debug, Clone)]
+pub struct Engine {
+    pub(super) local: Local,
+}
+
+impl Engine {
+    pub fn at(socket: PathBuf) -> Self {
+        Self { local: Local::at(socket) }
+    }
+
+    /// Unpacks an archive into a container. Its bytes are text, as names and headers are.
+    pub(super) async fn unpack(&self, container: &str, archive: String) -> Result<(), LocalError> {
+        // Or a link would take the place of a directory, with all that is mounted below it by whichever path.
+        let path = format!("/containers/{container}/archive?path=/&noOverwriteDirNonDir=1");
+        self.local.answer(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
+    }
+
+    /// Whether it answers at all, and soon.
+    pub async fn ping(&self) -> Result<(), LocalError> {
+        let nothing = (JSON, String::new());
+        self.local.answer(Method::GET, "/_ping", nothing, ENGINE_ANSWER_MAX).await.map(drop)
+    }
+
+    /// Sends a signal to the first process of a container. One that is over is not to be signalled.
+    pub async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
+        let path = format!("/containers/{container}/kill?signal={signal}");
+        self.local.ask(Method::POST, &path, None).await.map(drop)
+    }
+
+    /// Has the engine fetch the image. What it says meanwhile are lines of JSON; one with an error is the last.
+    pub async fn pull(
+        &self,
+        repository: &str,
+        tag: &str,
+        registry: &str,
+    ) -> Result<(), LocalError> {
+        let (from, tag) = (quoted(repository), quoted(tag));
+        let path = format!("/images/create?fromImage={from}&tag={tag}");
+        let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
+        let nothing = (JSON, String::new());
+        let mut answer = self.local.open_with(Method::POST, &path, nothing, header).await?;
+        let mut line = Vec::new();
+        while let Some(data) = next(&mut answer).await? {
+            for part in data.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                refuse_error(&mut line)?;
+            }
+            line.truncate(crate::limits::SPEC_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    /// Returns the ID of an image that the engine has, without its `sha256:`.
+    pub async fn image_id(
+        &self,
+        repository: &str,
+        tag: &str,
+    ) -> Result<Option<String>, LocalError> {
+        let path = format!("/images/{}/json", image_name(repository, tag));
+        let image = match self.local.ask(Method::GET, &path, None).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            image => image?,
+        };
+        let id = image["Id"].as_str().and_then(|id| id.rsplit(':').next());
+        Ok(Some(id.ok_or(LocalError::Missing("an image's ID"))?.to_owned()))
+    }
+
+    /// The ports of the node that a running container has.
+    pub async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
+        let filters = json!({"id": [container]}).to_string();
+        let path = format!("/containers/json?filters={}", quoted(&filters));
+        let known = self.local.ask(Method::GET, &path, None).await?;
+        let number = |number: &Value| u16::try_from(number.as_u64()?).ok();
+        let port = |port: &Value| {
+            Some(Port {
+                protocol: Protocol::parse_word(port["Type"].as_str()?)?,
+                target: number(&port["PrivatePort"])?,
+                published: number(&port["PublicPort"])?,
+                is_mesh: false,
+            })
+        };
+        Ok(known[0]["Ports"].as_array().into_iter().flatten().filter_map(port).collect())
+    }
+
+    /// Ends a container, and removes it with all that is its own.
+    pub async fn remove(&self, container: &str) -> Result<(), LocalError> {
+        let path = format!("/containers/{container}?force=1&v=1");
+        match self.local.ask(Method::DELETE, &path, None).await {
+            // Somebody else may be at it.
+            Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+            removed => removed.map(drop),
+        }
+    }
+
+    /// Returns the engine's description of a container.
+    pub async fn inspect(&self, container: &str) -> Result<Value, LocalError> {
+        self.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await
+    }
+
+    /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
+    pub async fn order(&self, container: &str, verb: &str) -> Result<(), LocalError> {
+        let path = format!("/containers/{container}/{verb}");
+        self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
+    }
+
+    /// Lists the containers, running or not, that have volumes of a driver.
+    ///
+    /// Asking makes the engine load the driver, and Docker Swarm places containers with such
+    /// volumes only where it is loaded. `expected` names volumes that it may fail to list.
+    pub async fn users_of(
+        &self,
+        driver: &str,
+        expected: &[String],
+    ) -> Result<Vec<VolumeUser>, LocalError> {
+        let filters = json!({"driver": [driver]}).to_string();
+        let path = format!("/volumes?filters={}", quoted(&filters));
+        let known = self.local.ask(Method::GET, &path, None).await?;
+        let known = known["Volumes"].as_array().into_iter().flatten();
+        let known = known.filter_map(|volume| volume["Name"].as_str());
+        let names: BTreeSet<&str> = known.chain(expected.iter().map(String::as_str)).collect();
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let filters = json!({"volume": names}).to_string();
+        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
+        Ok(users(&self.local.ask(Method::GET, &path, None).await?, driver))
+    }
+
+    /// Removes the containers of a node's tasks that nobody has any more.
+    pub async fn sweep(
+        &self,
+        node_id: &str,
+        is_held: impl Fn(&str) -> bool,
+    ) -> Result<(), LocalError> {
+        let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]}).to_string();
+        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
+        let known = self.local.ask(Method::GET, &path, None).await?;
+        let mut last = Ok(());
+        for container in known.as_array().into_iter().flatten() {
+            let task = container["Labels"][TASK_LABEL].as_str().unwrap_or_default();
+            let id = container["Id"].as_str().ok_or(LocalError::Missing("an ID"))?;
+            if !is_held(task) {
+                tracing::warn!(task, "an orphaned container is removed");
+                // One that cannot go keeps no other.
+                last = self.remove(id).await.and(last);
+            }
+        }
+        last
+    }
+}
+
+/// Finds the containers in a list that have volumes of a driver.
+fn users(containers: &Value, driver: &str) -> Vec<VolumeUser> {
+    let user = |container: &Value| {
+        let names = container["Names"].as_array()?.iter().filter_map(Value::as_str);
+        // A link from another container is a second name, below that container's.
+        let mut names = names.filter_map(|name| name.strip_prefix('/'));
+        let mounts = container["Mounts"].as_array()?.iter().filter(|one| one["Driver"] == driver);
+        let user = VolumeUser {
+            id: container["Id"].as_str()?.to_owned(),
+            name: names.find(|name| !name.contains('/'))?.to_owned(),
+            volumes: mounts.filter_map(|one| one["Name"].as_str()).map(str::to_owned).collect(),
+            state: container["State"].as_str()?.to_owned(),
+            labels: container["Labels"].clone(),
+        };
+        Some(user).filter(|user| !user.volumes.is_empty())
+    };
+    containers.as_array().into_iter().flatten().filter_map(user).collect()
+}
+
+/// Consumes a line of a pull's progress once it is complete, and fails if it reports an error.
+fn refuse_error(line: &mut Vec<u8>) -> Result<(), LocalError> {
+    if !line.ends_with(b"\n") {
+        return Ok(());
+    }
+    let said = serde_json::from_slice::<Value>(&std::mem::take(line)).unwrap_or_default();
+    let status = hyper::StatusCode::BAD_GATEWAY;
+    said["error"]
+        .as_str()
+        .map_or(Ok(()), |text| Err(LocalError::Refused { status, text: text.to_owned() }))
+}
+
+/// Joins a repository with a tag or a digest.
+pub(super) fn image_name(repository: &str, tag: &str) -> String {
+    let separator = if tag.contains(':') { '@' } else { ':' };
+    format!("{repository}{separator}{tag}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_are_found_by_the_driver_of_their_volumes() {
+        let ours = json!({"Type": "volume", "Name": "shop", "Driver": "coffer"});
+        let other = json!({"Type": "volume", "Name": "data", "Driver": "local"});
+        let bind = json!({"Type": "bind", "Source": "/srv"});
+        let containers = json!([
+            {"Id": "1", "State": "running", "Names": ["/db/web", "/web.1.x"], "Mounts": [bind, other, ours]},
+            {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, other]},
+            {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [ours]},
+        ]);
+        let found = users(&containers, "coffer");
+        let found: Vec<_> =
+            found.iter().map(|one| (one.name.as_str(), one.volumes.concat())).collect();
+        assert_eq!(found, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
+        assert!(users(&Value::Null, "coffer").is_empty());
+    }
+}

@@ -1,0 +1,323 @@
+//! `cofferd launch container`: between the daemon and one container. It outlives neither: once nobody holds the other end
+//! of its socket, the container is removed. One thread, because it enters the engine's mount namespace.
+
+use std::io::{self, Read as _};
+use std::os::fd::AsFd;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_http::unix::{JSON, LocalError, next, quoted};
+use hyper::Method;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::engine::{AGAIN, Engine};
+use super::place::Placed;
+use super::plan::Plan;
+use super::{links, output, test_of};
+use crate::channel::Message;
+use crate::control::{Report, Request, TaskEnd};
+use crate::limits::{CHECK_BYTES_MAX, ENGINE_AWAY_MAX, OUTPUT_END_MAX};
+use crate::line::Line;
+use crate::task_parts::TaskMounts;
+
+const KILL: i32 = 9;
+
+/// Why there is no container any more, or never was one.
+#[derive(Debug, thiserror::Error)]
+enum HelperError {
+    #[error("the Docker Engine")]
+    Engine(#[from] LocalError),
+    #[error("cannot fetch image {image}")]
+    Pull {
+        image: String,
+        #[source]
+        source: LocalError,
+    },
+    #[error("cannot show the container its files")]
+    Place(#[source] io::Error),
+    #[error("the container's helper was told something that it does not understand")]
+    Message,
+}
+
+/// Runs the helper. Its exit code says nothing: the daemon listens to its reports.
+pub(crate) fn run() -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let Ok(runtime) = runtime else { return ExitCode::FAILURE };
+    runtime.block_on(async {
+        let line = io::stdin().as_fd().try_clone_to_owned().ok().and_then(|fd| Line::of(fd).ok());
+        let Some(line) = line.map(Arc::new) else { return ExitCode::FAILURE };
+        let report = match live(&line).await {
+            Ok(Some(end)) => Report::Ended(end),
+            // Nobody is left to be told.
+            Ok(None) => return ExitCode::SUCCESS,
+            Err(error) => Report::Refused(coffer_os::error_chain::chain(&error)),
+        };
+        line.send(&report.encode()).await.ok();
+        ExitCode::SUCCESS
+    })
+}
+
+/// The container's life; none if nobody wants it any more.
+async fn live(line: &Arc<Line>) -> Result<Option<TaskEnd>, HelperError> {
+    let Ok(Some(begin)) = line.receive().await else { return Ok(None) };
+    let (plan, registry, mounts) = begun(begin)?;
+    let engine = Engine::at(plan.engine.clone());
+    let ended = contain(line, &engine, (&plan, registry), mounts).await;
+    // How it ended is known, whatever comes of this. What is left the daemon sweeps away.
+    engine.remove(&plan.name).await.ok();
+    ended
+}
+
+fn begun(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
+    let mut descriptors = begin.descriptors.into_iter();
+    let (Some(plan), Some(secrets)) = (descriptors.next(), descriptors.next()) else {
+        return Err(HelperError::Message);
+    };
+    let mut bytes = Vec::new();
+    std::fs::File::from(plan).read_to_end(&mut bytes).map_err(|_| HelperError::Message)?;
+    let (plan, registry) = Plan::decode(&bytes).map_err(|_| HelperError::Message)?;
+    Ok((plan, registry, TaskMounts { secrets, configs: descriptors.next() }))
+}
+
+async fn contain(
+    line: &Arc<Line>,
+    engine: &Engine,
+    (plan, registry): (&Plan, String),
+    mounts: TaskMounts,
+) -> Result<Option<TaskEnd>, HelperError> {
+    let Made { container, warnings, check, placed } = tokio::select! {
+        made = make(engine, (plan, registry), mounts) => made?,
+        // Nothing but the end is said meanwhile.
+        _ = line.receive() => return Ok(None),
+    };
+    let mut plan = plan.clone();
+    if plan.test.is_empty() {
+        plan.test = test_of(&check);
+    }
+    let check = if check.is_null() { String::new() } else { check.to_string() };
+    let made = Report::Made { container: container.clone(), warnings, check };
+    line.send(&made.encode()).await.ok();
+    let go = line.receive().await.ok().flatten();
+    if go.is_none_or(|go| Request::decode(&go.bytes) != Ok(Request::Go)) {
+        return Ok(None);
+    }
+    let init_pid = tokio::select! {
+        started = start(engine, &container, placed) => started?,
+        // Nobody waits for it any more.
+        _ = line.receive() => return Ok(None),
+    };
+    line.send(&Report::Ready { init_pid }.encode()).await.ok();
+    watch(line, engine, &plan, container).await
+}
+
+/// A container that is not started.
+struct Made {
+    container: String,
+    /// What the engine did not do of what it was asked for.
+    warnings: String,
+    /// How its image says that it is asked whether it is well; nothing if that is not used.
+    check: Value,
+    placed: Placed,
+}
+
+async fn make(
+    engine: &Engine,
+    (plan, registry): (&Plan, String),
+    mounts: TaskMounts,
+) -> Result<Made, HelperError> {
+    let path = format!("/images/{}/json", plan.image());
+    let image = match engine.local.ask(Method::GET, &path, None).await {
+        Err(error) if error.is_not_found() => {
+            let failed = |source| HelperError::Pull { image: plan.image(), source };
+            engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(failed)?;
+            engine.local.ask(Method::GET, &path, None).await?
+        }
+        known => known?,
+    };
+    drop(registry);
+    let check = image["Config"]["Healthcheck"].clone();
+    let check = if plan.uses_own_test { check } else { Value::Null };
+    // One of the same name is of the same task, and nobody's.
+    engine.remove(&plan.name).await?;
+    let serving = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
+    let placed = Placed::new(serving, &plan.way, mounts).map_err(HelperError::Place)?;
+    let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
+    let path = format!("/containers/create?name={}", quoted(&plan.name));
+    let made = engine.local.ask(Method::POST, &path, Some(body)).await?;
+    let container = made["Id"].as_str().ok_or(LocalError::Missing("a container's ID"))?.to_owned();
+    if !plan.links.is_empty() {
+        let links = links::archive(&plan.links).map_err(HelperError::Place)?;
+        engine.unpack(&container, links).await?;
+    }
+    let warnings = made["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let mut warnings = warnings.collect::<Vec<_>>();
+    let is_short = check.to_string().len() <= CHECK_BYTES_MAX;
+    if !is_short {
+        warnings.push("the health check of its image is too long to be used");
+    }
+    let check = if is_short { check } else { Value::Null };
+    Ok(Made { container, warnings: warnings.join("; "), check, placed })
+}
+
+/// Starts the container. Gives its first process, or 0 if that is over already.
+async fn start(engine: &Engine, container: &str, placed: Placed) -> Result<u32, HelperError> {
+    let path = format!("/containers/{container}/start");
+    let started = engine.local.ask(Method::POST, &path, None).await;
+    // The container has them by now, or never will.
+    drop(placed);
+    started?;
+    let known =
+        engine.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await?;
+    let pid = known["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+    Ok(pid.ok_or(LocalError::Missing("a container's process"))?)
+}
+
+/// Carries messages until the container is over, or nobody wants it any more.
+async fn watch(
+    line: &Arc<Line>,
+    engine: &Engine,
+    plan: &Plan,
+    container: String,
+) -> Result<Option<TaskEnd>, HelperError> {
+    let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
+    let mut ending = pin!(end_of(engine, &container));
+    let (mut deadline, mut probe) = (None::<Instant>, None::<String>);
+    let code = loop {
+        let kill_at = deadline.unwrap_or_else(Instant::now);
+        tokio::select! {
+            code = &mut ending => break code?,
+            () = sleep_until(kill_at), if deadline.is_some() => {
+                // An engine that is away just now is asked again.
+                let killed = engine.signal(&container, KILL).await;
+                deadline = killed.is_err().then(|| Instant::now() + AGAIN);
+            }
+            message = line.receive() => {
+                let Ok(Some(message)) = message else { return Ok(None) };
+                match Request::decode(&message.bytes).map_err(|_| HelperError::Message)? {
+                    // One that is over has an end to be told.
+                    Request::Signal { signal } => {
+                        engine.signal(&container, signal).await.ok();
+                    }
+                    Request::Stop { signal, grace_ms } => {
+                        engine.signal(&container, signal).await.ok();
+                        let asked = Instant::now().checked_add(Duration::from_millis(grace_ms));
+                        deadline = deadline.into_iter().chain(asked).min();
+                    }
+                    Request::Probe { number } => {
+                        probe = begin_test(line, engine, plan, &container, number).await.ok();
+                    }
+                    Request::EndProbe => {
+                        if let Some(test) = probe.take() {
+                            end_test(engine, &container, &test).await.ok();
+                        }
+                    }
+                    Request::Unknown => {}
+                    Request::Begin | Request::Mapped | Request::Go => {
+                        return Err(HelperError::Message);
+                    }
+                }
+            }
+        }
+    };
+    // What it wrote last is still on its way.
+    timeout(OUTPUT_END_MAX, output).await.ok();
+    Ok(Some(TaskEnd::Exited(code)))
+}
+
+/// Waits for the end of the container, also while the engine is started anew.
+async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
+    let path = format!("/containers/{container}/wait");
+    let mut heard_at = Instant::now();
+    loop {
+        let begun = Instant::now();
+        let waiting = async {
+            let mut answer = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
+            let mut text = Vec::new();
+            while let Some(data) = next(&mut answer).await? {
+                text.extend_from_slice(&data);
+            }
+            let ended: Value = serde_json::from_slice(&text)?;
+            let code = ended["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
+            code.ok_or(LocalError::Missing("an exit code"))
+        };
+        match waiting.await {
+            Err(LocalError::Refused { status, text }) => {
+                return Err(LocalError::Refused { status, text });
+            }
+            Err(error) => {
+                // It answered until then.
+                if begun.elapsed() > AGAIN {
+                    heard_at = Instant::now();
+                }
+                if heard_at.elapsed() > ENGINE_AWAY_MAX {
+                    return Err(error);
+                }
+                sleep(AGAIN).await;
+            }
+            ended => return ended,
+        }
+    }
+}
+
+/// Runs the test inside the container. Its end is told.
+async fn begin_test(
+    line: &Arc<Line>,
+    engine: &Engine,
+    plan: &Plan,
+    container: &str,
+    number: u32,
+) -> Result<String, LocalError> {
+    let body = json!({"Cmd": plan.test, "AttachStdout": true, "AttachStderr": true});
+    let made =
+        engine.local.ask(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
+    let test = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
+        Ok(Some(test)) => test,
+        failed => {
+            // The container ends, or the engine does: a test that did not begin went badly.
+            let end = TaskEnd::Exited(125);
+            line.send(&Report::Probed { number, end }.encode()).await.ok();
+            return Err(failed.err().unwrap_or(LocalError::Missing("a test's ID")));
+        }
+    };
+    let (line, engine, running) = (Arc::clone(line), engine.clone(), test.clone());
+    tokio::spawn(async move {
+        let code = end_of_test(&engine, &running).await.unwrap_or(125);
+        let report = Report::Probed { number, end: TaskEnd::Exited(code) };
+        line.send(&report.encode()).await.ok();
+    });
+    Ok(test)
+}
+
+async fn end_of_test(engine: &Engine, test: &str) -> Result<i32, LocalError> {
+    let body = json!({"Detach": false, "Tty": false}).to_string();
+    let path = format!("/exec/{test}/start");
+    let mut output = engine.local.open(Method::POST, &path, (JSON, body)).await?;
+    // Nobody reads what it says. With it ends the test.
+    while next(&mut output).await?.is_some() {}
+    loop {
+        let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
+        if known["Running"].as_bool() != Some(true) {
+            let code = known["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
+            return code.ok_or(LocalError::Missing("an exit code"));
+        }
+        sleep(AGAIN).await;
+    }
+}
+
+/// Kills a test that takes too long. The engine cannot; so its process is, if it is still the container's.
+async fn end_test(engine: &Engine, container: &str, test: &str) -> Result<(), LocalError> {
+    let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
+    let pid = known["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
+    let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { return Ok(()) };
+    let Ok(process) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else {
+        return Ok(());
+    };
+    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", pid.as_raw_nonzero()));
+    if groups.is_ok_and(|groups| groups.contains(container)) {
+        rustix::process::pidfd_send_signal(&process, rustix::process::Signal::KILL).ok();
+    }
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! The bridges of the local engine that stand for networks with a name.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use coffer_core::access::Network;
+use coffer_core::service::NETWORK_LABEL;
+use coffer_http::unix::{LocalError, quoted};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::engine::Engine;
+
+/// The addresses of all bridges: a /16, of which each gets a /24. An engine's own pools have room for 30 bridges, and these would
+/// take the host's routes to most of 172.16.0.0/12 and 192.168.0.0/16.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NetworkPool([u8; 2]);
+
+impl NetworkPool {
+    /// Takes `10.213.0.0/16`.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let first = text.strip_suffix("/16").and_then(|first| first.parse::<Ipv4Addr>().ok());
+        match first.map(|first| first.octets()) {
+            Some([a, b, 0, 0]) => Ok(Self([a, b])),
+            _ => Err("expected a network of 16 bits, such as 10.213.0.0/16"),
+        }
+    }
+
+    /// The first /24 that is not in, and has none of, the subnets that are taken.
+    fn free(self, taken: &[String]) -> Option<String> {
+        let Self([a, b]) = self;
+        let is_free = |c: &u8| {
+            let (prefix, first) = (format!("{a}.{b}.{c}."), IpAddr::from([a, b, *c, 0]));
+            let is_in = |one: &String| Network::parse(one).is_ok_and(|one| one.contains(first));
+            !taken.iter().any(|one| one.starts_with(&prefix) || is_in(one))
+        };
+        (0..=u8::MAX).find(is_free).map(|c| format!("{a}.{b}.{c}.0/24"))
+    }
+}
+
+/// The subnets that this host reaches without a gateway, from the text of `/proc/net/route`.
+fn on_link(routes: &str) -> Vec<String> {
+    let subnet = |line: &str| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let number = |at: usize| u32::from_str_radix(fields.get(at)?, 16).ok();
+        let (first, gateway, bits) = (number(1)?, number(2)?, number(7)?.count_ones());
+        (gateway == 0 && bits > 0)
+            .then(|| format!("{}/{bits}", Ipv4Addr::from(first.to_ne_bytes())))
+    };
+    routes.lines().filter_map(subnet).collect()
+}
+
+/// Why a container is not in its network.
+#[derive(Debug, thiserror::Error)]
+pub enum BridgeError {
+    #[error(
+        "this node's Docker Engine has a network {0} that Coffer did not make: remove it there, or give the service's network another name"
+    )]
+    Foreign(String),
+    #[error(
+        "no addresses are left for network {0}: this node has 256 networks, or uses cofferd's --network-pool for something else"
+    )]
+    NoRoom(String),
+    #[error("network {name}")]
+    Engine { name: String, source: LocalError },
+}
+
+impl Engine {
+    /// Makes a bridge, unless it is there. Two calls at once could make two of one name.
+    pub async fn make_bridge(
+        &self,
+        name: &str,
+        node_id: &str,
+        pool: NetworkPool,
+    ) -> Result<(), BridgeError> {
+        let failed = |source| BridgeError::Engine { name: name.to_owned(), source };
+        let known = self.networks(json!({})).await.map_err(failed)?;
+        let same: Vec<_> = known.iter().filter(|network| network["Name"] == name).collect();
+        if !same.is_empty() {
+            // Nobody was asked whether tasks may reach the containers of another one.
+            let is_ours = same.iter().all(|network| network["Labels"][NETWORK_LABEL].is_string());
+            return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
+        }
+        let mut taken = on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+        taken.extend(subnets(&known));
+        let subnet = pool.free(&taken).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
+        let body = json!({
+            "Name": name,
+            "Driver": "bridge",
+            "CheckDuplicate": true,
+            "IPAM": {"Driver": "default", "Config": [{"Subnet": subnet}]},
+            "Labels": {NETWORK_LABEL: node_id},
+        });
+        self.local.ask(Method::POST, "/networks/create", Some(body)).await.map(drop).map_err(failed)
+    }
+
+    /// Puts a container that is not started into one more network.
+    pub async fn connect(
+        &self,
+        container: &str,
+        name: &str,
+        aliases: Vec<String>,
+    ) -> Result<(), BridgeError> {
+        let body = json!({"Container": container, "EndpointConfig": {"Aliases": aliases}});
+        let path = format!("/networks/{}/connect", quoted(name));
+        let connected = self.local.ask(Method::POST, &path, Some(body)).await;
+        connected.map(drop).map_err(|source| BridgeError::Engine { name: name.to_owned(), source })
+    }
+
+    /// Removes the bridges of a node that no task wants. The engine keeps those that still have a container.
+    pub async fn sweep_bridges(
+        &self,
+        node_id: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), LocalError> {
+        let known = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
+        let named = known.iter().filter_map(|one| one["Name"].as_str().zip(one["Id"].as_str()));
+        let unwanted: Vec<_> = named.filter(|(name, _)| !is_wanted(name)).collect();
+        for (_, id) in unwanted {
+            match self.local.ask(Method::DELETE, &format!("/networks/{id}"), None).await {
+                Ok(_) | Err(LocalError::Refused { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn networks(&self, filters: Value) -> Result<Vec<Value>, LocalError> {
+        let path = format!("/networks?filters={}", quoted(&filters.to_string()));
+        let known = self.local.ask(Method::GET, &path, None).await?;
+        Ok(known.as_array().cloned().unwrap_or_default())
+    }
+}
+
+fn subnets(networks: &[Value]) -> Vec<String> {
+    let configs = networks.iter().filter_map(|one| one["IPAM"]["Config"].as_array()).flatten();
+    configs.filter_map(|config| config["Subnet"].as_str()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bridge_gets_addresses_that_neither_the_host_nor_another_bridge_has() {
+        let pool = NetworkPool::parse("10.213.0.0/16").unwrap();
+        let hex = |address: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(address));
+        let route = |first, gateway, mask| {
+            format!("eth0 {} {} 1 0 0 0 {} 0 0 0\n", hex(first), hex(gateway), hex(mask))
+        };
+        let routes = [
+            "Iface Destination Gateway\n".to_owned(),
+            route([0; 4], [0; 4], [0; 4]),
+            route([10, 0, 0, 0], [10, 213, 0, 1], [255, 0, 0, 0]),
+            route([10, 213, 0, 0], [0; 4], [255, 255, 254, 0]),
+        ];
+        let mut taken = on_link(&routes.concat());
+        taken.push("10.213.2.128/25".to_owned());
+        assert_eq!(pool.free(&taken).as_deref(), Some("10.213.3.0/24"));
+        assert_eq!(pool.free(&["10.0.0.0/8".to_owned()]), None);
+        assert_eq!(NetworkPool::parse("10.213.0.0/24").ok(), None);
+    }
+}

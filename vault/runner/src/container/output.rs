@@ -1,0 +1,71 @@
+//! What a container writes, from the engine to whoever keeps it.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+
+use coffer_http::unix::{JSON, LocalError, next};
+use hyper::Method;
+use hyper::body::Incoming;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::unix::pipe;
+use tokio::time::sleep;
+
+use super::engine::{AGAIN, Engine};
+use super::frames::Frames;
+
+/// This process's own streams: behind them is the daemon, or a supervisor.
+struct Pipes {
+    out: pipe::Sender,
+    err: pipe::Sender,
+}
+
+/// Hands it on to the end. After an end of the engine it goes on from there.
+pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
+    let Ok(mut pipes) = Pipes::own() else { return };
+    let mut since = 0;
+    loop {
+        let path = format!("/containers/{container}/logs?follow=1&stdout=1&stderr=1&since={since}");
+        match engine.local.open(Method::GET, &path, (JSON, String::new())).await {
+            Ok(answer) => {
+                if pipes.take(answer, has_tty).await {
+                    return;
+                }
+                since = coffer_os::clock::now().secs();
+            }
+            // The container is gone, or its logs go where nobody can read them.
+            Err(LocalError::Refused { .. }) => return,
+            Err(_) => sleep(AGAIN).await,
+        }
+    }
+}
+
+impl Pipes {
+    fn own() -> io::Result<Self> {
+        let pipe = |descriptor: io::Result<OwnedFd>| pipe::Sender::from_owned_fd(descriptor?);
+        Ok(Self {
+            out: pipe(io::stdout().as_fd().try_clone_to_owned())?,
+            err: pipe(io::stderr().as_fd().try_clone_to_owned())?,
+        })
+    }
+
+    /// Whether that was all: nothing more comes, or nobody wants it.
+    async fn take(&mut self, mut answer: Incoming, has_tty: bool) -> bool {
+        let mut frames = if has_tty { Frames::of_terminal() } else { Frames::default() };
+        loop {
+            match next(&mut answer).await {
+                Ok(Some(data)) if self.write(&mut frames, &data).await.is_err() => return true,
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    async fn write(&mut self, frames: &mut Frames, mut bytes: &[u8]) -> io::Result<()> {
+        while let Some((is_stderr, part)) = frames.next(&mut bytes) {
+            let to = if is_stderr { &mut self.err } else { &mut self.out };
+            to.write_all(part).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,205 @@
+//! What a helper is told of its container: all that it has to ask the engine for, ready to be sent.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+use coffer_proto::processes as wire;
+use serde_json::{Map, Value, json};
+
+use super::engine::image_name;
+use super::{ContainerSpec, Engine};
+use crate::limits::SPEC_BYTES_MAX;
+use crate::message::{self, DecodeError};
+use crate::spec::SpecError;
+
+/// Where a container finds its files.
+const SECRETS: &str = "/run/secrets";
+const CONFIGS: &str = "/run/configs";
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub engine: PathBuf,
+    pub name: String,
+    pub repository: String,
+    pub tag: String,
+    /// What makes the container, as JSON.
+    pub body: String,
+    pub way: PathBuf,
+    pub links: Vec<(String, String)>,
+    pub test: Vec<String>,
+    pub uses_own_test: bool,
+}
+
+impl Plan {
+    pub(super) fn of(
+        engine: &Engine,
+        spec: &ContainerSpec,
+        has_configs: bool,
+    ) -> Result<Self, SpecError> {
+        let plan = Self {
+            engine: engine.local.socket().to_owned(),
+            name: spec.name.clone(),
+            repository: spec.image.0.clone(),
+            tag: spec.image.1.clone(),
+            body: body(spec, has_configs).to_string(),
+            way: spec.way.clone(),
+            links: spec.links.clone(),
+            test: spec.test.clone(),
+            uses_own_test: spec.uses_own_test,
+        };
+        let size = plan.encode("").len();
+        if size > SPEC_BYTES_MAX { Err(SpecError::TooLarge { size }) } else { Ok(plan) }
+    }
+
+    /// The image, as the engine is asked for it.
+    pub(super) fn image(&self) -> String {
+        image_name(&self.repository, &self.tag)
+    }
+
+    pub(super) fn has_tty(&self) -> bool {
+        serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body["Tty"] == true)
+    }
+
+    /// `registry` belongs to it and is no part: a plan can be shown.
+    pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
+        let Self { engine, name, repository, tag, body, way, links, test, uses_own_test } =
+            self.clone();
+        let link = |(from, to)| wire::Link { from, to };
+        message::encode(&wire::ContainerPlan {
+            engine: engine.into_os_string().into_vec(),
+            name,
+            repository,
+            tag,
+            body,
+            way: way.into_os_string().into_vec(),
+            links: links.into_iter().map(link).collect(),
+            test,
+            uses_own_test,
+            registry: registry.to_owned(),
+        })
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, String), DecodeError> {
+        let message: wire::ContainerPlan = message::decode(bytes)?;
+        let path = |bytes| PathBuf::from(OsString::from_vec(bytes));
+        let plan = Self {
+            engine: path(message.engine),
+            name: message.name,
+            repository: message.repository,
+            tag: message.tag,
+            body: message.body,
+            way: path(message.way),
+            links: message.links.into_iter().map(|link| (link.from, link.to)).collect(),
+            test: message.test,
+            uses_own_test: message.uses_own_test,
+        };
+        Ok((plan, message.registry))
+    }
+
+    /// Where its secrets are for the engine, and its configs.
+    pub(super) fn places(way: &Path) -> [PathBuf; 2] {
+        [way.join("secrets"), way.join("configs")]
+    }
+}
+
+/// What makes the container. It is never restarted by the engine: whether another task comes, the cluster decides.
+fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
+    let [secrets, configs] = Plan::places(&spec.way);
+    let bind = |source: &Path, target: &str| {
+        json!({
+            "Type": "bind",
+            "Source": source.to_string_lossy(),
+            "Target": target,
+            "ReadOnly": true,
+            "BindOptions": {"Propagation": "rprivate"},
+        })
+    };
+    let mut body = match &spec.settings {
+        Value::Object(settings) => settings.clone(),
+        _ => Map::new(),
+    };
+    let mut host = body.remove("HostConfig").unwrap_or_else(|| json!({}));
+    let mut mounts = vec![bind(&secrets, SECRETS)];
+    mounts.extend(has_configs.then(|| bind(&configs, CONFIGS)));
+    mounts.extend(host["Mounts"].as_array().into_iter().flatten().cloned());
+    host["Mounts"] = mounts.into();
+    host["RestartPolicy"] = json!({"Name": "no"});
+    body.insert("HostConfig".to_owned(), host);
+    body.insert("Image".to_owned(), image_name(&spec.image.0, &spec.image.1).into());
+    body.insert("Env".to_owned(), json!(spec.env));
+    body.insert("Labels".to_owned(), json!(spec.labels));
+    body.insert("User".to_owned(), json!(spec.user));
+    // How it does the task's own check says, if there is one.
+    body.insert("Healthcheck".to_owned(), json!({"Test": ["NONE"]}));
+    // An empty one would take away what the image says.
+    for (key, words) in [("Entrypoint", &spec.entrypoint), ("Cmd", &spec.arguments)] {
+        if !words.is_empty() {
+            body.insert(key.to_owned(), json!(words));
+        }
+    }
+    if let Some(workdir) = &spec.workdir {
+        body.insert("WorkingDir".to_owned(), workdir.to_string_lossy().into());
+    }
+    if let Some(hostname) = &spec.hostname {
+        body.insert("Hostname".to_owned(), json!(hostname));
+    }
+    Value::Object(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn spec() -> ContainerSpec {
+        ContainerSpec {
+            name: "web.1.x".to_owned(),
+            image: ("nginx".to_owned(), "1.27".to_owned()),
+            entrypoint: Vec::new(),
+            arguments: vec!["-g".to_owned(), "daemon off;".to_owned()],
+            workdir: None,
+            user: "nginx".to_owned(),
+            env: vec!["A=b".to_owned()],
+            hostname: Some("h".to_owned()),
+            labels: BTreeMap::from([("k".to_owned(), "v".to_owned())]),
+            settings: json!({"HostConfig": {"Mounts": [1], "Memory": 5}}),
+            links: vec![("/etc/nginx.conf".to_owned(), "/run/configs/1-nginx.conf".to_owned())],
+            way: "/run/coffer/ways/x".into(),
+            test: vec!["true".to_owned()],
+            uses_own_test: true,
+        }
+    }
+
+    #[test]
+    fn a_container_is_made_of_what_was_said_and_of_nothing_else() {
+        let bind = |name: &str| {
+            json!({
+                "Type": "bind", "Source": format!("/run/coffer/ways/x/{name}"),
+                "Target": format!("/run/{name}"), "ReadOnly": true,
+                "BindOptions": {"Propagation": "rprivate"},
+            })
+        };
+        let mut expected = json!({
+            "Image": "nginx:1.27",
+            "Cmd": ["-g", "daemon off;"],
+            "Env": ["A=b"],
+            "Labels": {"k": "v"},
+            "User": "nginx",
+            "Hostname": "h",
+            "Healthcheck": {"Test": ["NONE"]},
+            "HostConfig": {"Mounts": [bind("secrets"), 1], "Memory": 5, "RestartPolicy": {"Name": "no"}},
+        });
+        assert_eq!(body(&spec(), false), expected);
+        expected["HostConfig"]["Mounts"] = json!([bind("secrets"), bind("configs"), 1]);
+        assert_eq!(body(&spec(), true), expected);
+        assert_eq!(image_name("a/b", "sha256:00"), "a/b@sha256:00");
+    }
+
+    #[test]
+    fn a_plan_is_read_as_it_was_written() {
+        let plan = Plan::of(&Engine::at("/run/docker.sock".into()), &spec(), true).unwrap();
+        assert_eq!(Plan::decode(&plan.encode("shown")), Ok((plan, "shown".to_owned())));
+    }
+}

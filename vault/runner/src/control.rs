@@ -1,0 +1,286 @@
+//! The messages between the daemon, a task's helper and the first process of its namespace. Small,
+//! each in one datagram; the described task itself travels as a descriptor beside the first.
+
+use coffer_proto::processes as wire;
+use coffer_proto::processes::launch_report::Told;
+use coffer_proto::processes::launch_request::Asked;
+use coffer_proto::processes::task_end::End;
+
+use super::error::{Failure, Step};
+use super::limits::SUBJECT_BYTES_MAX;
+use super::message::{self, DecodeError};
+
+/// Downwards: from the daemon to the helper, and on to the first process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Request {
+    /// Set a task up; the descriptors of its description and of its secrets come along.
+    Begin,
+    /// The user namespace has its map (helper to first process).
+    Mapped,
+    /// Start the command.
+    Go,
+    /// Send a signal to the command.
+    Signal { signal: i32 },
+    /// Send a signal to the command, and end everything when the time is over.
+    Stop { signal: i32, grace_ms: u64 },
+    /// Run the task's test, beside its command.
+    Probe { number: u32 },
+    /// The test takes too long: end it.
+    EndProbe,
+    /// Something that only a newer daemon asks for.
+    Unknown,
+}
+
+/// Upwards: from the first process to the helper, and on to the daemon.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Report {
+    /// Map the numbers from zero up to `first` and up (first process to helper).
+    MapIds {
+        first: u32,
+        count: u32,
+    },
+    /// All is set up but the command is not started. Only the helper knows the PID as the daemon
+    /// sees it.
+    Ready {
+        init_pid: u32,
+    },
+    /// The command runs; to the helper comes its descriptor, for signals.
+    Started,
+    Failed(Failure),
+    /// The command is over, and so is everything that it started.
+    Ended(TaskEnd),
+    /// A test is over.
+    Probed {
+        number: u32,
+        end: TaskEnd,
+    },
+    /// A container is made, and not started.
+    Made {
+        container: String,
+        /// What the engine left out of what it was asked for; mostly nothing.
+        warnings: String,
+        /// The health check of its image, in the engine's words; mostly nothing.
+        check: String,
+    },
+    /// The Docker Engine said no, or nothing: in its words.
+    Refused(String),
+    /// Something that only another version tells.
+    Unknown,
+}
+
+/// How a command ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TaskEnd {
+    Exited(i32),
+    Signalled(i32),
+    /// The kernel killed it, or what its shell waited for.
+    OutOfMemory {
+        is_at_own_limit: bool,
+    },
+}
+
+impl Request {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let nothing = wire::Nothing {};
+        let asked = match self.clone() {
+            Self::Begin => Some(Asked::Begin(nothing)),
+            Self::Mapped => Some(Asked::Mapped(nothing)),
+            Self::Go => Some(Asked::Go(nothing)),
+            Self::Signal { signal } => Some(Asked::Signal(signal)),
+            Self::Stop { signal, grace_ms } => {
+                Some(Asked::Stop(wire::StopTask { signal, grace_ms }))
+            }
+            Self::Probe { number } => Some(Asked::Probe(number)),
+            Self::EndProbe => Some(Asked::EndProbe(nothing)),
+            Self::Unknown => None,
+        };
+        message::encode(&wire::LaunchRequest { asked })
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let message: wire::LaunchRequest = message::decode(bytes)?;
+        Ok(match message.asked {
+            Some(Asked::Begin(_)) => Self::Begin,
+            Some(Asked::Mapped(_)) => Self::Mapped,
+            Some(Asked::Go(_)) => Self::Go,
+            Some(Asked::Signal(signal)) => Self::Signal { signal },
+            Some(Asked::Stop(wire::StopTask { signal, grace_ms })) => {
+                Self::Stop { signal, grace_ms }
+            }
+            Some(Asked::Probe(number)) => Self::Probe { number },
+            Some(Asked::EndProbe(_)) => Self::EndProbe,
+            None => Self::Unknown,
+        })
+    }
+}
+
+/// As much of a text of the engine's as a message takes.
+fn short(text: &str) -> String {
+    text.get(..text.floor_char_boundary(SUBJECT_BYTES_MAX)).unwrap_or_default().to_owned()
+}
+
+impl TaskEnd {
+    /// What a shell exits with when its command got SIGKILL.
+    pub(super) const KILLED_CODE: i32 = 128 + libc::SIGKILL;
+
+    pub(super) fn is_killed(self) -> bool {
+        matches!(self, Self::Signalled(libc::SIGKILL) | Self::Exited(Self::KILLED_CODE))
+    }
+
+    fn to_message(self) -> wire::TaskEnd {
+        let end = match self {
+            Self::Exited(code) => End::Exited(code),
+            Self::Signalled(signal) => End::Signalled(signal),
+            Self::OutOfMemory { .. } => End::Signalled(libc::SIGKILL),
+        };
+        wire::TaskEnd {
+            end: Some(end),
+            is_out_of_memory: matches!(self, Self::OutOfMemory { .. }),
+            is_at_own_limit: self == Self::OutOfMemory { is_at_own_limit: true },
+        }
+    }
+
+    fn of(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
+        let wire::TaskEnd { end, is_out_of_memory, is_at_own_limit } =
+            message.ok_or(DecodeError)?;
+        match end.ok_or(DecodeError)? {
+            _ if is_out_of_memory => Ok(Self::OutOfMemory { is_at_own_limit }),
+            End::Exited(code) => Ok(Self::Exited(code)),
+            End::Signalled(signal) => Ok(Self::Signalled(signal)),
+        }
+    }
+}
+
+impl Report {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let told = match self {
+            Self::MapIds { first, count } => {
+                Some(Told::MapIds(wire::MapIds { first: *first, count: *count }))
+            }
+            Self::Ready { init_pid } => Some(Told::Ready(*init_pid)),
+            Self::Started => Some(Told::Started(wire::Nothing {})),
+            Self::Failed(Failure { step, subject, errno }) => {
+                Some(Told::Failed(wire::LaunchFailure {
+                    step: step.number().into(),
+                    errno: errno.raw_os_error(),
+                    subject: subject.clone(),
+                }))
+            }
+            Self::Ended(end) => Some(Told::Ended(end.to_message())),
+            Self::Probed { number, end } => {
+                Some(Told::Probed(wire::Probed { number: *number, end: Some(end.to_message()) }))
+            }
+            Self::Made { container, warnings, check } => Some(Told::Made(wire::ContainerMade {
+                container: container.clone(),
+                warnings: short(warnings),
+                check: check.clone(),
+            })),
+            Self::Refused(text) => Some(Told::Refused(short(text))),
+            Self::Unknown => None,
+        };
+        message::encode(&wire::LaunchReport { told })
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let message: wire::LaunchReport = message::decode(bytes)?;
+        Ok(match message.told {
+            Some(Told::MapIds(wire::MapIds { first, count })) => Self::MapIds { first, count },
+            Some(Told::Ready(init_pid)) => Self::Ready { init_pid },
+            Some(Told::Started(_)) => Self::Started,
+            Some(Told::Failed(wire::LaunchFailure { step, errno, subject })) => {
+                let step = u8::try_from(step).ok().and_then(Step::from_number);
+                let errno = std::io::Error::from_raw_os_error(errno);
+                Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, errno))
+            }
+            Some(Told::Ended(end)) => Self::Ended(TaskEnd::of(Some(end))?),
+            Some(Told::Probed(wire::Probed { number, end })) => {
+                Self::Probed { number, end: TaskEnd::of(end)? }
+            }
+            Some(Told::Made(wire::ContainerMade { container, warnings, check })) => {
+                Self::Made { container, warnings, check }
+            }
+            Some(Told::Refused(text)) => Self::Refused(text),
+            None => Self::Unknown,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    fn requests() -> [Request; 7] {
+        [
+            Request::Begin,
+            Request::Mapped,
+            Request::Go,
+            Request::Signal { signal: 1 },
+            Request::Stop { signal: 15, grace_ms: u64::MAX },
+            Request::Probe { number: 3 },
+            Request::EndProbe,
+        ]
+    }
+
+    fn reports() -> [Report; 10] {
+        [
+            Report::MapIds { first: 1 << 20, count: 65_536 },
+            Report::Ready { init_pid: 77 },
+            Report::Started,
+            Report::Failed(Failure::new(Step::Proc, "/proc", Errno::PERM)),
+            Report::Ended(TaskEnd::Exited(3)),
+            Report::Ended(TaskEnd::Signalled(9)),
+            Report::Probed { number: 3, end: TaskEnd::Exited(1) },
+            Report::Probed { number: 4, end: TaskEnd::Signalled(9) },
+            Report::Made {
+                container: "0af1".to_owned(),
+                warnings: "no swap".to_owned(),
+                check: "{}".to_owned(),
+            },
+            Report::Refused("no such image".to_owned()),
+        ]
+    }
+
+    #[test]
+    fn messages_are_written_as_they_always_were() {
+        let messages = requests().iter().map(Request::encode).collect::<Vec<_>>();
+        coffer_testkit::assert_golden("launch-requests", &messages.concat());
+        let messages = reports().iter().map(Report::encode).collect::<Vec<_>>();
+        coffer_testkit::assert_golden("launch-reports", &messages.concat());
+    }
+
+    #[test]
+    fn messages_survive_the_way() {
+        for request in requests() {
+            assert_eq!(Request::decode(&request.encode()), Ok(request));
+        }
+        for report in reports() {
+            assert_eq!(Report::decode(&report.encode()), Ok(report));
+        }
+    }
+
+    // Case 52.
+    #[test]
+    fn changed_messages_never_panic() {
+        let encoded = reports().map(|r| r.encode());
+        let places = encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |at| (bytes, at)));
+        for (bytes, at) in places {
+            let mut changed = bytes.clone();
+            changed[at] ^= 0xff;
+            if let Ok(report) = Report::decode(&changed) {
+                assert_eq!(Report::decode(&report.encode()), Ok(report), "{at}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_another_version_asks_or_tells_is_passed_over_and_a_step_is_not() {
+        let later = [0xc2, 0x3e, 0];
+        assert_eq!(Request::decode(&later), Ok(Request::Unknown));
+        assert_eq!(Report::decode(&later), Ok(Report::Unknown));
+        let failed = wire::LaunchFailure { step: 200, errno: 1, subject: String::new() };
+        let report = wire::LaunchReport { told: Some(Told::Failed(failed)) };
+        assert_eq!(Report::decode(&message::encode(&report)), Err(DecodeError));
+    }
+}

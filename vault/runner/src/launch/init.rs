@@ -1,0 +1,265 @@
+//! The first process of a task's PID namespace. It sets the namespaces up, becomes the task's
+//! user for good, starts the command, and buries everything that dies; with its own end the kernel
+//! ends the rest.
+
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+
+use coffer_memory::{filters, sys};
+use rustix::event::{PollFd, PollFlags};
+use rustix::io::Errno;
+use rustix::process::{
+    DumpableBehavior, Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, WaitStatus,
+};
+
+use super::{mounts, next, privilege, report, request, upstream, variables};
+use crate::channel::Wait;
+use crate::confinement::Group;
+use crate::control::{Report, Request, TaskEnd};
+use crate::error::{At, Failure, Step};
+use crate::limits::NAMESPACED_IDS;
+use crate::seccomp;
+use crate::spec::{CheckedSpec, TaskUser};
+
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const DEFAULT_HOME: &str = "/";
+/// Files that a task may open unless it asks for more: what programs expect.
+const FILES_OPEN: u64 = 1_024;
+
+/// Runs the first process; its exit code is the command's, or 128 and the signal.
+pub(super) fn run() -> ExitCode {
+    match set_up_and_start() {
+        Ok(Some((spec, command))) => match Nurse::begin(&spec, command) {
+            Ok(mut nurse) => nurse.serve(),
+            Err(_) => ExitCode::FAILURE,
+        },
+        // The helper was gone before it said to start.
+        Ok(None) => ExitCode::FAILURE,
+        Err(failure) => {
+            report(&Report::Failed(failure), &[]).ok();
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
+    forget_the_daemon()?;
+    let Some((spec, secrets, configs)) = described()? else { return Ok(None) };
+    spec.confinement().groups.iter().try_for_each(Group::join)?;
+    if let Some(name) = spec.hostname() {
+        sys::unshare_host_name().at(Step::HostName, "unshare")?;
+        rustix::system::sethostname(name.as_bytes()).at(Step::HostName, name)?;
+    }
+    mounts::set_up(spec.hide(), secrets, configs)?;
+    if !enter_user_namespace(spec.user())? {
+        return Ok(None);
+    }
+    privilege::give_up(spec.user())?;
+    if spec.confinement().has_seccomp {
+        filters::install_seccomp(&seccomp::program()).at(Step::Seccomp, "seccomp")?;
+    }
+    tie_to_helper()?;
+    let workdir = spec.workdir();
+    std::env::set_current_dir(workdir).at(Step::WorkingDirectory, &workdir.to_string_lossy())?;
+    // The helper knows the number of this process; from inside it is always one.
+    report(&Report::Ready { init_pid: 1 }, &[])?;
+    match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
+        Some(Request::Go) => start(&spec).map(|command| Some((spec, command))),
+        Some(_) => Err(Failure::new(Step::Message, "order of requests", Errno::PROTO)),
+        None => Ok(None),
+    }
+}
+
+/// Drops what a child inherits without being asked: signals, session, keyring, umask, core dumps.
+fn forget_the_daemon() -> Result<(), Failure> {
+    sys::default_signals().at(Step::Signals, "sigprocmask")?;
+    rustix::process::setsid().at(Step::Session, "setsid")?;
+    sys::new_session_keyring().at(Step::Session, "keyctl")?;
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let Rlimit { maximum, .. } = rustix::process::getrlimit(Resource::Nofile);
+    let current = Some(maximum.map_or(FILES_OPEN, |most| most.min(FILES_OPEN)));
+    rustix::process::setrlimit(Resource::Nofile, Rlimit { current, maximum })
+        .at(Step::Session, "setrlimit")?;
+    let none = Rlimit { current: Some(0), maximum: Some(0) };
+    rustix::process::setrlimit(Resource::Core, none).at(Step::Session, "setrlimit")
+}
+
+/// Receives what to start, and the mounts of its secrets and of its configs, if there are any.
+fn described() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
+    let refused = |what, errno| Failure::new(Step::Message, what, errno);
+    let Some(message) = next(upstream(), Wait::Yes)? else { return Ok(None) };
+    let is_begin = request(&message)? == Request::Begin;
+    let mut descriptors = message.descriptors.into_iter();
+    let (true, Some(spec), Some(secrets)) = (is_begin, descriptors.next(), descriptors.next())
+    else {
+        return Err(refused("begin", Errno::PROTO));
+    };
+    let spec =
+        CheckedSpec::read(spec.into()).ok_or_else(|| refused("description", Errno::BADMSG))?;
+    Ok(Some((spec, secrets, descriptors.next())))
+}
+
+/// Enters a user namespace if the user asks for one; false when the helper is gone.
+///
+/// It comes after the mounts, which so belong to the namespace above: not even a root with every
+/// capability in the new one can take them away.
+fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
+    let (first, count) = match user {
+        TaskUser::Dynamic { .. } => return Ok(true),
+        TaskUser::NamespacedRoot { base } => (base, NAMESPACED_IDS),
+        TaskUser::Rootless => (0, 1),
+    };
+    sys::unshare_user().at(Step::UserNamespace, "unshare")?;
+    report(&Report::MapIds { first, count }, &[])?;
+    match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
+        Some(Request::Mapped) => Ok(true),
+        Some(_) => Err(Failure::new(Step::Message, "order of requests", Errno::PROTO)),
+        None => Ok(false),
+    }
+}
+
+/// Makes sure that this process ends with the helper. A change of user clears the tie, hence so
+/// late; a helper that died before it is seen by its socket, which is read once more before the
+/// command starts.
+fn tie_to_helper() -> Result<(), Failure> {
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
+        .at(Step::Session, "parent's end")?;
+    // The task runs as the same user; without this it could trace its own first process.
+    rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .at(Step::Session, "dumpable")
+}
+
+fn start(spec: &CheckedSpec) -> Result<Pid, Failure> {
+    let mut command = command(spec, spec.program());
+    variables::add(&mut command, spec.secret_variables())?;
+    let child = command.args(spec.arguments()).spawn().at(Step::Command, spec.program())?;
+    // It has copies of the secrets. What is freed is wiped.
+    drop(command);
+    let command = Pid::from_child(&child);
+    let process = rustix::process::pidfd_open(command, PidfdFlags::empty())
+        .at(Step::Command, spec.program())?;
+    report(&Report::Started, &[process.as_fd()])?;
+    Ok(command)
+}
+
+/// A program as a task's processes begin.
+fn command(spec: &CheckedSpec, program: &str) -> Command {
+    let mut command = Command::new(program);
+    command
+        .env_clear()
+        .env("PATH", DEFAULT_PATH)
+        .env("HOME", DEFAULT_HOME)
+        .envs(spec.env())
+        .stdin(Stdio::null());
+    command
+}
+
+/// Buries every process that ends in the namespace, until the command does; and runs the task's test when it is asked to.
+struct Nurse<'a> {
+    spec: &'a CheckedSpec,
+    command: Pid,
+    /// Can be read once a child has ended.
+    ends: OwnedFd,
+    test: Option<(u32, Pid)>,
+    /// One that was asked for while another one ran: that was for a daemon that is gone.
+    next_test: Option<u32>,
+}
+
+impl<'a> Nurse<'a> {
+    fn begin(spec: &'a CheckedSpec, command: Pid) -> std::io::Result<Self> {
+        sys::hold_child_ends(true)?;
+        Ok(Self { spec, command, ends: sys::child_ends()?, test: None, next_test: None })
+    }
+
+    fn serve(&mut self) -> ExitCode {
+        let mut is_heard = true;
+        let end = loop {
+            // First, for somebody may have ended before the signal was held.
+            if let Some(end) = self.bury() {
+                break end;
+            }
+            let upstream = upstream();
+            let mut polled = vec![PollFd::new(&self.ends, PollFlags::IN)];
+            if is_heard {
+                polled.push(PollFd::new(&upstream, PollFlags::IN));
+            }
+            if !matches!(rustix::event::poll(&mut polled, None), Ok(_) | Err(Errno::INTR)) {
+                return ExitCode::FAILURE;
+            }
+            let is_asked = polled.get(1).is_some_and(|fd| !fd.revents().is_empty());
+            drop(polled);
+            // One record of the kernel's, which says nothing that is not asked for anyway.
+            rustix::io::read(&self.ends, &mut [0; 128]).ok();
+            if is_asked {
+                is_heard = self.hear();
+            }
+        };
+        report(&Report::Ended(end), &[]).ok();
+        let code = match end {
+            TaskEnd::Exited(code) => code,
+            TaskEnd::Signalled(signal) => signal.saturating_add(128),
+            TaskEnd::OutOfMemory { .. } => TaskEnd::KILLED_CODE,
+        };
+        ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
+    }
+
+    /// Buries who has ended. Gives how the command did, if it was among them.
+    fn bury(&mut self) -> Option<TaskEnd> {
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            if pid == self.command {
+                return Some(ended(status));
+            }
+            if let Some((number, _)) = self.test.take_if(|(_, test)| *test == pid) {
+                report(&Report::Probed { number, end: ended(status) }, &[]).ok();
+                self.next_test.take().into_iter().for_each(|next| self.run_test(next));
+            }
+        }
+        None
+    }
+
+    /// Takes one word of the helper; false once it says nothing any more.
+    fn hear(&mut self) -> bool {
+        let Ok(Some(message)) = next(upstream(), Wait::No) else { return false };
+        match request(&message) {
+            Ok(Request::Probe { number }) => self.run_test(number),
+            Ok(Request::EndProbe) => self.end_test(),
+            Ok(_) | Err(_) => {}
+        }
+        true
+    }
+
+    fn end_test(&self) {
+        if let Some((_, test)) = self.test {
+            rustix::process::kill_process_group(test, Signal::KILL).ok();
+        }
+    }
+
+    /// One at a time: a second one ends the first, and comes after it.
+    fn run_test(&mut self, number: u32) {
+        if self.test.is_some() {
+            self.next_test = Some(number);
+            return self.end_test();
+        }
+        let Some((program, arguments)) = self.spec.test() else { return };
+        // A child inherits what is held back.
+        sys::hold_child_ends(false).ok();
+        let mut test = command(self.spec, program);
+        let test = test.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
+        let spawned = test.process_group(0).spawn();
+        sys::hold_child_ends(true).ok();
+        match spawned {
+            Ok(child) => self.test = Some((number, Pid::from_child(&child))),
+            // As a shell has it.
+            Err(_) => drop(report(&Report::Probed { number, end: TaskEnd::Exited(127) }, &[])),
+        }
+    }
+}
+
+fn ended(status: WaitStatus) -> TaskEnd {
+    match (status.exit_status(), status.terminating_signal()) {
+        (Some(code), _) => TaskEnd::Exited(code),
+        (None, Some(signal)) => TaskEnd::Signalled(signal),
+        (None, None) => TaskEnd::Exited(255),
+    }
+}

@@ -1,0 +1,95 @@
+//! Secrets in the environment of a command: read from the task's own files and as its own user, right before the command starts.
+//! On the way there no message, argument or other environment has them.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::io::Errno;
+use thiserror::Error;
+use zeroize::Zeroizing;
+
+use super::mounts::SECRETS;
+use crate::error::{Failure, IntoErrno, Step};
+use crate::spec::SecretVariable;
+
+/// What the kernel takes as one variable, with its name, the `=` and the NUL at its end: 32 pages.
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
+
+/// Why a secret is no environment variable.
+#[derive(Debug, PartialEq, Eq, Error)]
+enum Unfit {
+    #[error("its file cannot be read: {0}")]
+    Unreadable(Errno),
+    #[error("it has a NUL byte")]
+    Nul,
+    #[error("it is no UTF-8 text")]
+    NoText,
+    #[error("with its name it has {} KiB or more", VARIABLE_BYTES_MAX >> 10)]
+    TooLong,
+}
+
+/// Gives a command that has not started its secrets.
+pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result<(), Failure> {
+    for SecretVariable { name, secret, file } in variables {
+        let added = read(file).and_then(|bytes| {
+            command.env(name, value(name, &bytes)?);
+            Ok(())
+        });
+        added.map_err(|unfit| {
+            let text = format!("secret {secret} cannot be an environment variable: {unfit}");
+            Failure::new(Step::Variable, &text, Errno::INVAL)
+        })?;
+    }
+    Ok(())
+}
+
+/// As much of a file as a variable could have.
+fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, Unfit> {
+    let most = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
+    let mut bytes = Zeroizing::new(Vec::with_capacity(VARIABLE_BYTES_MAX));
+    let opened = File::open(Path::new(SECRETS).join(file));
+    let read = opened.and_then(|opened| opened.take(most).read_to_end(&mut bytes));
+    read.map_err(|error| Unfit::Unreadable(error.into_errno()))?;
+    Ok(bytes)
+}
+
+/// What a shell makes of the file by `$(cat FILE)`: all but the newlines at its end. Most that are there came by accident.
+fn value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, Unfit> {
+    if name.len() + bytes.len() + 2 > VARIABLE_BYTES_MAX {
+        return Err(Unfit::TooLong);
+    }
+    if bytes.contains(&0) {
+        return Err(Unfit::Nul);
+    }
+    let text = std::str::from_utf8(bytes).map_err(|_| Unfit::NoText)?;
+    Ok(text.trim_end_matches('\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_variable_has_the_text_of_a_file_without_its_last_newlines() {
+        let longest = "x".repeat(VARIABLE_BYTES_MAX - 4);
+        let too_long = format!("{longest}\n");
+        for (bytes, expected) in [
+            (&b"word"[..], Ok("word")),
+            (b"", Ok("")),
+            (b"word\n", Ok("word")),
+            (b"word\r\n\n", Ok("word\r")),
+            (b"\n two\nlines \n", Ok("\n two\nlines ")),
+            ("\u{fc}".as_bytes(), Ok("\u{fc}")),
+            (b"\xfc", Err(Unfit::NoText)),
+            (b"a\0b", Err(Unfit::Nul)),
+            (b"\xfc\0", Err(Unfit::Nul)),
+            (longest.as_bytes(), Ok(longest.as_str())),
+            (too_long.as_bytes(), Err(Unfit::TooLong)),
+        ] {
+            let start = &bytes[..bytes.len().min(20)];
+            assert!(value("DB", bytes) == expected, "{start:?}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The state directory as a node's role changes use it: the cluster's folder, and the draft that
+//! replaces it. A simulation substitutes its own disk here.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::{fs, io};
+
+use coffer_os::state_dir::{self, HomeError};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use zeroize::Zeroizing;
+
+use super::folder::{Folder, RealFolder};
+
+/// A state directory. Paths are relative to it.
+pub trait Home: Send + Sync {
+    /// Returns the directory itself, in which folders can be created and renamed.
+    fn root(&self) -> io::Result<Arc<dyn Folder>>;
+    /// Opens a folder without creating it.
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
+    /// Returns whether a file or folder exists.
+    fn contains(&self, path: &Path) -> bool;
+    /// Reads a key file, unless another user could have read or replaced it.
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError>;
+    /// Swaps two folders atomically.
+    fn exchange(&self, one: &str, other: &str) -> io::Result<()>;
+    /// Deletes a folder with its contents.
+    fn remove_all(&self, name: &str) -> io::Result<()>;
+}
+
+type Opener = fn(&Path) -> Box<dyn Home>;
+
+static SIMULATED: OnceLock<Opener> = OnceLock::new();
+
+/// Replaces all state directories for the rest of this process. `cofferd` never calls this.
+pub fn simulate(at: fn(&Path) -> Box<dyn Home>) {
+    SIMULATED.get_or_init(|| at);
+}
+
+/// Returns the state directory at a path.
+pub fn at(state_dir: &Path) -> Box<dyn Home> {
+    match SIMULATED.get() {
+        Some(at) => at(state_dir),
+        None => Box::new(RealHome(state_dir.to_owned())),
+    }
+}
+
+struct RealHome(PathBuf);
+
+impl Home for RealHome {
+    fn root(&self) -> io::Result<Arc<dyn Folder>> {
+        Ok(Arc::new(RealFolder::open(&self.0)?))
+    }
+
+    fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
+        Ok(Arc::new(RealFolder::open(&self.0.join(name))?))
+    }
+
+    fn contains(&self, path: &Path) -> bool {
+        self.0.join(path).exists()
+    }
+
+    fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
+        state_dir::read_closed(&self.0.join(path))
+    }
+
+    fn exchange(&self, one: &str, other: &str) -> io::Result<()> {
+        Ok(renameat_with(CWD, self.0.join(one), CWD, self.0.join(other), RenameFlags::EXCHANGE)?)
+    }
+
+    fn remove_all(&self, name: &str) -> io::Result<()> {
+        fs::remove_dir_all(self.0.join(name))
+    }
+}

@@ -1,0 +1,181 @@
+//! The keys of this manager in use: the keyring that is current, and its file kept in step with it.
+
+use std::io;
+use std::sync::Arc;
+
+#[cfg(debug_assertions)]
+use coffer_core::planted::{self, Bug};
+use coffer_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
+use coffer_memory::GuardError;
+use coffer_os::entropy;
+use parking_lot::{Mutex, RwLock};
+use zeroize::Zeroizing;
+
+use super::diskkey::DiskKey;
+use super::folder::{Folder, replace, replace_and_wipe};
+use super::keyring::{self, Keyring};
+use crate::keyring::Carried;
+
+/// A change of the keyring that did not happen.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyChangeError {
+    #[error("cannot write the keyring")]
+    Io(#[from] io::Error),
+    #[error("no memory for a data key")]
+    Memory(#[from] GuardError),
+    #[error("all numbers for data keys are used up")]
+    Exhausted,
+}
+
+/// The keyring, and where it is kept.
+pub struct Keys {
+    ring: RwLock<Arc<Keyring>>,
+    /// Held while the keyring changes: file first, memory second.
+    changing: Mutex<()>,
+    folder: Arc<dyn Folder>,
+    disk_key: Arc<DiskKey>,
+    context: Vec<u8>,
+}
+
+impl Keys {
+    /// A keyring that was just read or written.
+    pub fn new(
+        ring: Keyring,
+        folder: Arc<dyn Folder>,
+        disk_key: Arc<DiskKey>,
+        context: Vec<u8>,
+    ) -> Self {
+        let (ring, changing) = (RwLock::new(Arc::new(ring)), Mutex::new(()));
+        Self { ring, changing, folder, disk_key, context }
+    }
+
+    /// The keyring as it is now.
+    pub fn ring(&self) -> Arc<Keyring> {
+        Arc::clone(&self.ring.read())
+    }
+
+    /// Adds a data key. It is on the disk before anything can be sealed under it. Where there are other
+    /// managers its number is drawn: a leader that was lost may have made another key and told only some.
+    pub fn add_epoch(
+        &self,
+        in_use: Epoch,
+        has_peers: bool,
+    ) -> Result<(Epoch, KeyDigest), KeyChangeError> {
+        let _changing = self.changing.lock();
+        let skip = if has_peers { u16::from_le_bytes(entropy::random()) } else { 0 };
+        let epoch = self.ring().next_epoch(in_use, skip).ok_or(KeyChangeError::Exhausted)?;
+        let ring = self.ring().with_key(epoch, entropy::fill)?;
+        let digest = keyring::digest_of(ring.key(epoch).expect("it was just added"));
+        self.keep(ring)?;
+        Ok((epoch, digest))
+    }
+
+    /// Copies of all keys, to be carried to another manager.
+    pub fn carried(&self) -> Carried {
+        let carried = self.copies();
+        wipe_stack();
+        carried
+    }
+
+    /// Never a part of its caller, whose own frame `wipe_stack` does not reach: each copy goes over the stack.
+    #[inline(never)]
+    fn copies(&self) -> Carried {
+        let ring = self.ring();
+        let keys = ring.epochs().filter_map(|epoch| ring.key(epoch));
+        keys.map(|key| (key.epoch, Zeroizing::new(*key.bytes))).collect()
+    }
+
+    /// Takes the key that is meant from another manager's keys, in place of any other key of its
+    /// epoch. Returns whether that key is here then.
+    pub fn take_meant(
+        &self,
+        keys: &Carried,
+        (epoch, digest): (Epoch, Option<KeyDigest>),
+    ) -> Result<bool, KeyChangeError> {
+        let _changing = self.changing.lock();
+        let is_meant = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
+            digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
+        };
+        let Some(key) = keys.get(&epoch).filter(is_meant) else { return Ok(false) };
+        self.keep(self.ring().with_other(epoch, key)?)?;
+        Ok(true)
+    }
+
+    /// Adds the leader's keys, and flushes them before it returns. Keys that were destroyed here do
+    /// not come back. If two leaders chose the same number, the sender's key wins, unless the epoch
+    /// is `in_use` or older.
+    pub fn take(&self, keys: &Carried, in_use: Epoch) -> Result<(), KeyChangeError> {
+        let _changing = self.changing.lock();
+        let ring = self.ring();
+        let oldest = ring.epochs().next();
+        let mut changed: Option<Keyring> = None;
+        for (epoch, key) in keys.iter().filter(|(epoch, _)| Some(**epoch) >= oldest) {
+            if ring.key(*epoch).is_none_or(|own| *epoch > in_use && own.bytes != &**key) {
+                changed = Some(changed.as_ref().unwrap_or(&ring).with_other(*epoch, key)?);
+            }
+        }
+        changed.map_or(Ok(()), |ring| self.keep(ring))
+    }
+
+    /// Destroys the keys before an epoch. Nothing may be sealed under them any more.
+    pub fn drop_before(&self, epoch: Epoch) -> Result<(), KeyChangeError> {
+        let _changing = self.changing.lock();
+        let ring = self.ring().without_before(epoch);
+        self.keep(ring)
+    }
+
+    /// Writes the keyring anew, under the newest disk key.
+    pub fn write_again(&self) -> Result<(), KeyChangeError> {
+        let _changing = self.changing.lock();
+        let file = self.ring().to_file(self.disk_key.expose(), &self.context, entropy::random());
+        Ok(replace_and_wipe(self.folder.as_ref(), keyring::NAME, &file)?)
+    }
+
+    fn keep(&self, ring: Keyring) -> Result<(), KeyChangeError> {
+        let file = ring.to_file(self.disk_key.expose(), &self.context, entropy::random());
+        #[cfg(debug_assertions)]
+        let is_kept = !planted::on(Bug::EpochLostAtRestart);
+        #[cfg(not(debug_assertions))]
+        let is_kept = true;
+        if is_kept {
+            replace(self.folder.as_ref(), keyring::NAME, &file)?;
+        }
+        *self.ring.write() = Arc::new(ring);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::folder::RealFolder;
+
+    /// Two leaders made a key of one number, and the other one's came into use.
+    #[test]
+    fn a_key_that_another_leader_made_is_taken_in_the_place_of_the_own_one() {
+        let home = coffer_testkit::folder();
+        let folder = RealFolder::open(home.path()).unwrap();
+        let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
+        let ring = Keyring::first(|key| key.fill(1)).unwrap();
+        let own = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
+        let keys = Keys::new(own, Arc::new(folder), Arc::clone(&disk_key), Vec::new());
+        let theirs = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
+        let meant = (Epoch(2), Some(keyring::digest_of(theirs.newest())));
+        let carried = |bytes: [u8; 2]| -> Carried {
+            let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
+            keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
+        };
+        keys.take(&carried([1, 3]), Epoch(2)).unwrap();
+        assert!(!keys.ring().has(meant), "a key in use is replaced only by its digest");
+        assert!(!keys.take_meant(&carried([1, 2]), meant).unwrap(), "who has the same wrong one");
+        assert!(keys.take_meant(&carried([1, 3]), meant).unwrap());
+        assert!(keys.ring().has(meant));
+        let file = std::fs::read(home.path().join(keyring::NAME)).unwrap();
+        assert!(Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant), "and on disk");
+        keys.take(&carried([1, 2]), Epoch(1)).unwrap();
+        assert!(!keys.ring().has(meant), "before it is in use, the sender's key wins");
+        keys.drop_before(Epoch(2)).unwrap();
+        keys.take(&carried([1, 2]), Epoch(2)).unwrap();
+        assert!(keys.ring().key(Epoch(1)).is_none(), "a destroyed key stays destroyed");
+    }
+}

@@ -1,0 +1,114 @@
+//! The managers that a node knows by their keys: what a worker trusts, and what a new manager
+//! falls back on if it is demoted before it has the log.
+//!
+//! Body of the file: two lists, those whom the node obeys and those whose word counts (`coffer_core::manager_list`). A
+//! list is count u16, then for each manager node ID 25 | Raft ID u64 | address as length u8 and bytes | count u8 of
+//! keys, 32 bytes each.
+
+use coffer_core::id::NodeId;
+use coffer_core::manager_list::{ListedManager, Remembered};
+use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin};
+
+use super::seal::{FileError, Form, open_file, seal_file};
+
+/// The file's name in the cluster's folder.
+pub const NAME: &str = "managers";
+const FORM: Form = Form { magic: b"COFFMGR1", version: 1 };
+const ID_BYTES: usize = 25;
+
+/// The bytes of the file. The nonce must be random.
+pub fn to_file(
+    remembered: &Remembered,
+    disk_key: &[u8; 32],
+    context: &[u8],
+    nonce: [u8; 24],
+) -> Vec<u8> {
+    let mut body = Vec::new();
+    put_list(&mut body, &remembered.managers);
+    put_list(&mut body, &remembered.electors);
+    seal_file(FORM, disk_key, nonce, context, &body)
+}
+
+pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
+    let count = u16::try_from(list.len()).expect("there are 64 at most");
+    body.extend_from_slice(&count.to_le_bytes());
+    for manager in list {
+        put(body, manager);
+    }
+}
+
+fn put(body: &mut Vec<u8>, manager: &ListedManager) {
+    let short = |length: usize| u8::try_from(length).expect("addresses are short, keys are few");
+    body.extend_from_slice(manager.id.as_str().as_bytes());
+    body.extend_from_slice(&manager.raft_id.to_le_bytes());
+    body.push(short(manager.addr.len()));
+    body.extend_from_slice(manager.addr.as_bytes());
+    body.push(short(manager.keys.len()));
+    manager.keys.iter().for_each(|key| body.extend_from_slice(&key.0));
+}
+
+/// Reads the file.
+pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Remembered, FileError> {
+    let body = open_file(NAME, FORM, disk_key, context, file)?;
+    let mut rest = body.as_slice();
+    let lists = (list(&mut rest), list(&mut rest));
+    match lists {
+        (Some(managers), Some(electors)) if rest.is_empty() => {
+            Ok(Remembered { managers, electors })
+        }
+        _ => Err(FileError::Content { file: NAME, offset: 40 }),
+    }
+}
+
+/// The next bytes.
+fn take<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
+    let (taken, after) = rest.split_at_checked(count)?;
+    *rest = after;
+    Some(taken)
+}
+
+fn number(rest: &mut &[u8]) -> Option<usize> {
+    take(rest, 1)?.first().copied().map(usize::from)
+}
+
+pub(super) fn list(rest: &mut &[u8]) -> Option<Vec<ListedManager>> {
+    let count = u16::from_le_bytes(take(rest, 2)?.try_into().ok()?);
+    (0..count).map(|_| manager(rest)).collect()
+}
+
+fn manager(rest: &mut &[u8]) -> Option<ListedManager> {
+    let id = NodeId::parse(std::str::from_utf8(take(rest, ID_BYTES)?).ok()?).ok()?;
+    let raft_id = u64::from_le_bytes(take(rest, 8)?.try_into().ok()?);
+    let length = number(rest)?;
+    let addr = String::from_utf8(take(rest, length)?.to_vec()).ok()?;
+    let count = number(rest)?;
+    let keys = take(rest, count.checked_mul(KEY_DIGEST_BYTES)?)?.chunks(KEY_DIGEST_BYTES);
+    let keys = keys.map(|key| Some(KeyPin(key.try_into().ok()?))).collect::<Option<_>>()?;
+    Some(ListedManager { id, raft_id, addr, keys })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_managers_read_as_they_were_written_and_no_other_way() {
+        let manager = |n: u8, keys: &[u8]| ListedManager {
+            id: NodeId::from_entropy([n; 17]),
+            raft_id: n.into(),
+            addr: format!("192.0.2.{n}:2377"),
+            keys: keys.iter().map(|key| KeyPin([*key; 32])).collect(),
+        };
+        let managers = vec![manager(1, &[1, 2]), manager(2, &[])];
+        let known = Remembered { managers, electors: vec![manager(3, &[3])] };
+        let file = to_file(&known, &[1; 32], b"node", [2; 24]);
+        coffer_testkit::assert_golden("managers", &file);
+        assert_eq!(parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));
+        parse(&[1; 32], b"another", &file).unwrap_err();
+        for at in 0..file.len() {
+            let mut altered = file.clone();
+            altered[at] ^= 1;
+            assert!(parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+        }
+    }
+}

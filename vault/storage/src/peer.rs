@@ -1,0 +1,149 @@
+//! A manager's keys for the peer link, under the disk key.
+//!
+//! The body of the file has five parts, each length u32 | bytes: the key in use, the next key
+//! (empty if there is none), the rollovers, and the index (u64) and members of the membership that
+//! the manager joined with.
+
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::MemberList;
+use coffer_os::entropy;
+use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
+use coffer_pki::public::KeyDigest;
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
+use zeroize::Zeroizing;
+
+use super::node::Membership;
+use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
+use super::{managers, rollovers};
+
+/// The file's name in the cluster's folder.
+pub const NAME: &str = "peer";
+const FORM: Form = Form { magic: b"COFFPER1", version: 1 };
+
+/// A private key for the peer link.
+pub struct PeerKey {
+    /// PKCS #8 in DER.
+    document: Zeroizing<Vec<u8>>,
+    pin: KeyPin,
+}
+
+/// The contents of the file.
+pub struct PeerKeys {
+    pub current: PeerKey,
+    /// Written before it is announced, and used once every voter knows it.
+    pub next: Option<PeerKey>,
+    /// Each earlier key's signature on its successor, oldest first. A manager that was removed or
+    /// left behind uses them to authenticate this manager's probe replies.
+    pub rollovers: Vec<Rollover>,
+    /// The peers to accept until the log has a later membership. Empty on the first manager.
+    pub joined: MemberList,
+}
+
+impl PeerKey {
+    /// Generates a key.
+    pub fn generate() -> Result<Self, KeyError> {
+        Self::parse(KeyDocument::generate(&entropy::source())?.expose())
+    }
+
+    fn parse(document: &[u8]) -> Result<Self, KeyError> {
+        let digest = SigningKey::parse(document, &entropy::source())?.public_key().digest();
+        Ok(Self { document: Zeroizing::new(document.to_vec()), pin: KeyPin(*digest.bytes()) })
+    }
+
+    /// Returns the digest by which the membership names this key.
+    pub fn pin(&self) -> KeyPin {
+        self.pin
+    }
+
+    /// Returns the private key as PKCS #8 in DER.
+    pub fn expose(&self) -> &[u8] {
+        &self.document
+    }
+}
+
+impl PeerKeys {
+    /// Generates the first key of a manager.
+    pub fn generate() -> Result<Self, KeyError> {
+        let (rollovers, joined) = Default::default();
+        Ok(Self { current: PeerKey::generate()?, next: None, rollovers, joined })
+    }
+
+    /// Replaces the key in use, which signs its successor first.
+    pub fn switch_to(&mut self, next: PeerKey, own: Membership) -> Result<(), KeyError> {
+        let random = entropy::source();
+        let old = SigningKey::parse(self.current.expose(), &random)?;
+        let node = (own.cluster.as_str(), own.node.as_str());
+        self.rollovers.push(Rollover::sign(&old, node, KeyDigest::from_bytes(next.pin.0))?);
+        self.rollovers.drain(..self.rollovers.len().saturating_sub(ROLLOVERS_MAX));
+        (self.current, self.next) = (next, None);
+        Ok(())
+    }
+
+    /// Returns the bytes of the file. The nonce must be random.
+    pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
+        let mut members = Vec::new();
+        managers::put_list(&mut members, &self.joined.members);
+        let body = join_parts(&[
+            self.current.expose(),
+            self.next.as_ref().map_or(&[], PeerKey::expose),
+            &rollovers::to_file(&self.rollovers),
+            &self.joined.index.to_le_bytes(),
+            &members,
+        ]);
+        seal_file(FORM, disk_key, nonce, context, &body)
+    }
+
+    /// Parses the file.
+    pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Self, FileError> {
+        let body = open_file(NAME, FORM, disk_key, context, file)?;
+        Self::parse_body(&body).ok_or(FileError::Content { file: NAME, offset: 40 })
+    }
+
+    fn parse_body(body: &[u8]) -> Option<Self> {
+        let [current, next, signed, index, mut members] = split_parts(body)?;
+        let index = u64::from_le_bytes(index.try_into().ok()?);
+        Some(Self {
+            current: PeerKey::parse(current).ok()?,
+            next: (!next.is_empty()).then(|| PeerKey::parse(next)).transpose().ok()?,
+            rollovers: rollovers::parse(signed),
+            joined: MemberList { index, members: managers::list(&mut members)? },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::id::{ClusterId, NodeId};
+    use coffer_core::manager_list::ListedManager;
+    use static_assertions::assert_not_impl_any;
+
+    use super::*;
+
+    assert_not_impl_any!(PeerKey: std::fmt::Debug, std::fmt::Display, Clone, PartialEq);
+
+    #[test]
+    fn the_file_round_trips_and_rejects_damage() {
+        let (cluster, node) = (ClusterId::from_entropy([1; 17]), NodeId::from_entropy([2; 17]));
+        let mut keys = PeerKeys::generate().unwrap();
+        let first = keys.current.pin();
+        let own = Membership { cluster, node, raft_id: 1, recovery_epoch: 1 };
+        keys.switch_to(PeerKey::generate().unwrap(), own).unwrap();
+        keys.next = Some(PeerKey::generate().unwrap());
+        let member = ListedManager { id: node, raft_id: 1, addr: "a".into(), keys: vec![first] };
+        keys.joined = MemberList { index: 7, members: vec![member] };
+
+        let file = keys.to_file(&[1; 32], b"node", [2; 24]);
+        let read = PeerKeys::parse(&[1; 32], b"node", &file).ok().unwrap();
+        let pins = |keys: &PeerKeys| (keys.current.pin(), keys.next.as_ref().map(PeerKey::pin));
+        assert_eq!((pins(&read), &read.joined), (pins(&keys), &keys.joined));
+        let [old, new] = [first, read.current.pin()].map(|pin| KeyDigest::from_bytes(pin.0));
+        let names = (cluster.as_str(), node.as_str());
+        assert!(coffer_pki::rollover::follow(&[old], &read.rollovers, names, new));
+        assert!(PeerKeys::parse(&[1; 32], b"another node", &file).is_err());
+        for at in 0..file.len() {
+            let mut altered = file.clone();
+            altered[at] ^= 1;
+            assert!(PeerKeys::parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The signatures by which each of this node's keys vouches for the next (`coffer_pki::rollover`). They
+//! are public, so the file is not encrypted. It is kept across promotions and demotions, so that a
+//! worker that missed both still recognizes this node.
+//!
+//! The file: for each one, the oldest first, length u8 | bytes.
+
+use std::io;
+
+use coffer_os::entropy;
+use coffer_pki::key::{KeyError, SigningKey};
+use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
+
+use super::folder::{Folder, replace};
+use super::node::Membership;
+
+/// The file's name in the cluster's folder.
+pub const NAME: &str = "rollovers";
+
+/// Reads the file. A node that has never changed its key has none.
+pub fn read(folder: &dyn Folder) -> Vec<Rollover> {
+    folder.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
+}
+
+/// Has the private key `in_use` vouch for `next`, unless they are the same. Call it before `next`
+/// is used.
+pub fn append(folder: &dyn Folder, own: Membership, in_use: &[u8], next: &[u8]) -> io::Result<()> {
+    let Some(rollover) = sign(own, in_use, next).map_err(io::Error::other)? else { return Ok(()) };
+    let mut all = read(folder);
+    all.push(rollover);
+    replace(folder, NAME, &to_file(&all[all.len().saturating_sub(ROLLOVERS_MAX)..]))
+}
+
+/// Copies the file into the folder for this node's next role.
+pub fn copy(from: &dyn Folder, to: &dyn Folder) -> io::Result<()> {
+    replace(to, NAME, &to_file(&read(from)))
+}
+
+fn sign(own: Membership, in_use: &[u8], next: &[u8]) -> Result<Option<Rollover>, KeyError> {
+    let random = entropy::source();
+    let in_use = SigningKey::parse(in_use, &random)?;
+    let next = SigningKey::parse(next, &random)?.public_key().digest();
+    let node = (own.cluster.as_str(), own.node.as_str());
+    (in_use.public_key().digest() != next).then(|| Rollover::sign(&in_use, node, next)).transpose()
+}
+
+/// The bytes of the file.
+pub fn to_file(rollovers: &[Rollover]) -> Vec<u8> {
+    let parts = rollovers.iter().flat_map(|one| {
+        let bytes = one.encode();
+        let length = u8::try_from(bytes.len()).expect("keys and signatures are short");
+        std::iter::once(length).chain(bytes)
+    });
+    parts.collect()
+}
+
+/// Reads as far as the file can be read.
+pub fn parse(file: &[u8]) -> Vec<Rollover> {
+    let mut rest = file;
+    let rollovers = std::iter::from_fn(|| {
+        let (length, after) = rest.split_first()?;
+        let (one, after) = after.split_at_checked(usize::from(*length))?;
+        rest = after;
+        Some(Rollover::decode(one))
+    });
+    rollovers.flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_pki::key::KeyDocument;
+    use coffer_pki::public::KeyDigest;
+
+    use super::*;
+
+    #[test]
+    fn rollovers_read_as_they_were_written_and_others_are_passed_over() {
+        let random = entropy::source();
+        let key = KeyDocument::generate(&random).unwrap();
+        let key = SigningKey::parse(key.expose(), &random).unwrap();
+        let signed = |n: u8| Rollover::sign(&key, ("c", "n"), KeyDigest::from_bytes([n; 32]));
+        let all = [1, 2, 3].map(|n| signed(n).unwrap());
+        let file = to_file(&all);
+        assert_eq!(parse(&file), all);
+        assert_eq!(parse(&file[..file.len() - 1]), all[..2]);
+        let mut altered = file;
+        altered[1] = 0;
+        assert_eq!(parse(&altered), all[1..], "that is no point");
+    }
+}

@@ -1,0 +1,52 @@
+//! TLS to servers that are no nodes: an external CA, which is known by a root of this cluster, and issuers of JWTs.
+
+use std::fs;
+use std::sync::Arc;
+
+use coffer_pki::pem::SYSTEM_BUNDLES;
+use rustls::client::Resumption;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore};
+
+use super::{Tls, TlsError, certificates, provider};
+
+/// What they are asked in.
+const ALPN: &[u8] = b"http/1.1";
+
+/// A client that believes whoever has a certificate of this root for the name that is dialled. It proves itself as this
+/// node, if it is one yet.
+pub fn to_authority(root: &str, own: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for root in certificates(root)? {
+        roots.add(root).map_err(|_| TlsError::Roots)?;
+    }
+    client(roots, own)
+}
+
+/// A client that believes these certificates, or else those of the system. It proves nothing.
+pub fn to_issuer(ca: Option<&str>) -> Result<Arc<ClientConfig>, TlsError> {
+    let system = || SYSTEM_BUNDLES.into_iter().find_map(|file| fs::read(file).ok());
+    let pem = ca.map(|ca| ca.as_bytes().to_vec()).or_else(system).unwrap_or_default();
+    let mut roots = RootCertStore::empty();
+    let (usable, _) =
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+    if usable == 0 { Err(TlsError::Roots) } else { client(roots, None) }
+}
+
+fn client(roots: RootCertStore, own: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
+    let client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .with_root_certificates(roots);
+    let mut client = match own {
+        Some(own) => {
+            let proof = Arc::clone(&own.client().client_auth_cert_resolver);
+            client.with_client_cert_resolver(proof)
+        }
+        None => client.with_no_client_auth(),
+    };
+    client.resumption = Resumption::disabled();
+    client.alpn_protocols = vec![ALPN.to_vec()];
+    Ok(Arc::new(client))
+}

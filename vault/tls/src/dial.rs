@@ -1,0 +1,184 @@
+//! Opens TLS connections to other nodes. A manager's connections to its peers are kept by `dialer`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::limits::{DIAL_MS_MAX, DIAL_PAUSE_MS, HANDSHAKE_MS_MAX};
+use coffer_os::simulation::Wire;
+use coffer_pki::identity::Claim;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::transport::{Channel, Endpoint};
+
+use super::cork::Corked;
+
+/// A refusal is on its way when a handshake ends here.
+const REFUSED_WITHIN: Duration = Duration::from_secs(1);
+
+/// A connection after its handshake.
+pub(super) type Connected = Corked<TlsStream<Wire>>;
+
+/// When somebody was dialled in vain last. Every call on a broken connection would dial at once, and a leader has a
+/// call for everybody with each read: a manager that is down must not be asked a thousand times a second.
+#[derive(Default)]
+pub(super) struct Pace(Mutex<Option<Instant>>);
+
+impl Pace {
+    /// Dials, a moment after the last time that it was in vain.
+    pub(super) async fn dial<T>(
+        self: Arc<Self>,
+        dialing: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let failed = self.0.lock().take();
+        if let Some(failed) = failed {
+            sleep_until(failed + Duration::from_millis(DIAL_PAUSE_MS)).await;
+        }
+        let dialled = dialing.await;
+        if dialled.is_err() {
+            *self.0.lock() = Some(Instant::now());
+        }
+        dialled
+    }
+}
+
+/// One connection, for one purpose, to a server of this name.
+pub async fn dial_once(
+    config: Arc<ClientConfig>,
+    addr: &str,
+    name: &'static str,
+) -> Result<Channel, tonic::transport::Error> {
+    endpoint().connect_with_connector(connector(config, addr, name)).await
+}
+
+/// Like `dial_once`, but connects on first use.
+pub fn dial_lazily(config: Arc<ClientConfig>, addr: &str, name: &'static str) -> Channel {
+    endpoint().connect_with_connector_lazy(connector(config, addr, name))
+}
+
+fn connector(
+    config: Arc<ClientConfig>,
+    addr: &str,
+    name: &'static str,
+) -> tower::util::BoxService<tonic::transport::Uri, TokioIo<Connected>, io::Error> {
+    let addr = addr.to_owned();
+    tower::util::BoxService::new(tower::service_fn(move |_| {
+        let (config, addr) = (Arc::clone(&config), addr.clone());
+        async move { connect(config, addr, name.to_owned()).await.map(TokioIo::new) }
+    }))
+}
+
+/// Whether whoever answers there believes this node: else it says so right behind the handshake. Silence is consent.
+pub async fn is_believed(config: Arc<ClientConfig>, addr: &str, name: &str) -> io::Result<bool> {
+    let mut stream = connect(config, addr.to_owned(), name.to_owned()).await?;
+    match timeout(REFUSED_WITHIN, stream.read_u8()).await {
+        Err(_) | Ok(Ok(_)) => Ok(true),
+        Ok(Err(error)) if is_refusal(&error) => Ok(false),
+        Ok(Err(error)) => Err(error),
+    }
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::AlertReceived(_)))
+}
+
+pub(super) fn endpoint() -> Endpoint {
+    // The name is never looked up: connections are made by our own connector.
+    Endpoint::from_static("http://node.invalid")
+        .initial_stream_window_size(1 << 20)
+        .initial_connection_window_size(8 << 20)
+        .http2_keep_alive_interval(Duration::from_secs(5))
+        .keep_alive_timeout(Duration::from_secs(5))
+}
+
+/// What whoever answered showed.
+#[derive(Clone, Debug)]
+pub struct Shown {
+    /// Its certificates in DER, its own first. It proved the key of that one.
+    pub chain: Vec<CertificateDer<'static>>,
+    pub claim: Claim,
+}
+
+impl Shown {
+    fn of(stream: &Connected) -> io::Result<Self> {
+        let chain = stream.get_ref().get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let own = chain.first().map_or(&[][..], |own| own.as_ref());
+        Ok(Self { claim: Claim::of(own).map_err(io::Error::other)?, chain })
+    }
+}
+
+/// One connection, and what whoever answered showed: for whom to believe is found out after that.
+pub async fn dial_shown(
+    config: Arc<ClientConfig>,
+    addr: &str,
+    name: &str,
+) -> io::Result<(Channel, Shown)> {
+    let stream = connect(config, addr.to_owned(), name.to_owned()).await?;
+    let shown = Shown::of(&stream)?;
+    Ok((single_channel(stream).await?, shown))
+}
+
+/// Returns a channel that never reconnects, because another connection may reach another node.
+pub(super) async fn single_channel(stream: Connected) -> io::Result<Channel> {
+    let once = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
+    let connector = tower::service_fn(move |_| {
+        let stream = once.lock().take();
+        std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    endpoint().connect_with_connector(connector).await.map_err(io::Error::other)
+}
+
+pub(super) async fn connect(
+    config: Arc<ClientConfig>,
+    addr: String,
+    name: String,
+) -> io::Result<Connected> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    let addr: SocketAddr = addr.parse().map_err(io::Error::other)?;
+    let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(addr));
+    let stream = dialing.await.map_err(late)??;
+    stream.set_nodelay()?;
+    let name = ServerName::try_from(name).map_err(io::Error::other)?;
+    let shaking = TlsConnector::from(config).connect(name, stream);
+    let shaken = timeout(Duration::from_millis(HANDSHAKE_MS_MAX), shaking).await.map_err(late)?;
+    shaken.map(Corked::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Dials in vain so often, and says how long it took.
+    async fn in_vain(pace: &Arc<Pace>, times: usize) -> Duration {
+        let start = Instant::now();
+        for _ in 0..times {
+            let refused = async { Err::<(), _>(io::ErrorKind::ConnectionRefused.into()) };
+            let error = Arc::clone(pace).dial(refused).await.expect_err("it is in vain");
+            assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        }
+        start.elapsed()
+    }
+
+    #[tokio::test]
+    async fn who_was_dialled_in_vain_is_dialled_again_after_a_moment() {
+        let (pace, pause) = (Arc::<Pace>::default(), Duration::from_millis(DIAL_PAUSE_MS));
+        let took = in_vain(&pace, 6).await;
+        assert!(took >= 5 * pause, "{took:?}");
+    }
+
+    #[tokio::test]
+    async fn who_answered_is_dialled_at_once() {
+        let pace = Arc::<Pace>::default();
+        in_vain(&pace, 1).await;
+        Arc::clone(&pace).dial(async { Ok(()) }).await.expect("it answers");
+        assert!(pace.0.lock().is_none(), "nothing is to be waited for");
+    }
+}

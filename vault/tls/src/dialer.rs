@@ -1,0 +1,253 @@
+//! A manager's peers: which keys it accepts, where they are, and its connections to them. There is
+//! one connection per peer and purpose, opened on first use and reopened when it breaks.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use coffer_core::id::NodeId;
+use coffer_core::manager_list::ListedManager;
+use coffer_core::node::KeyPin;
+use coffer_core::peer_set::PeerSet;
+use hyper::rt::Executor;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustls::ClientConfig;
+use tokio::runtime::Handle;
+use tonic::transport::Channel;
+
+use super::Tls;
+use super::dial::{Connected, Pace, connect, endpoint, single_channel};
+use super::peer_link::{PEER_LINK, proven_key};
+use super::revocable::Revocable;
+
+/// The purpose of a connection. Each has its own, so that none waits behind another's bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Votes and heartbeats, which must never be late.
+    Pulse,
+    /// Log entries.
+    Log,
+    /// Snapshots.
+    Snapshot,
+    /// Forwarded calls, and everything else.
+    Calls,
+    /// Task output and audit pages, which a client may read slowly.
+    Output,
+}
+
+/// Opens and keeps the connections of the peer link.
+pub struct Dialer {
+    tls: Option<Arc<Tls>>,
+    directory: Arc<Mutex<Directory>>,
+    /// Whether Raft's calls may be sent and received. See `start_raft`.
+    is_raft_started: AtomicBool,
+    /// Connections run here even if their first user runs on a runtime of lower priority.
+    runtime: Home,
+}
+
+#[derive(Default)]
+struct Directory {
+    peers: PeerSet,
+    /// Addresses at which a peer's key was seen. They take precedence over the membership's. By Raft
+    /// ID, so that none outlives a demotion and misleads the node's next promotion.
+    verified: BTreeMap<u64, String>,
+    channels: BTreeMap<(String, Lane), Channel>,
+    /// Each open connection: the node, the key that it proved, and the switch that revokes it.
+    connections: Vec<(String, KeyPin, Weak<AtomicBool>)>,
+}
+
+/// Spawns on the runtime that the dialer was created on.
+#[derive(Clone)]
+struct Home(Option<Handle>);
+
+impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for Home {
+    fn execute(&self, work: F) {
+        match &self.0 {
+            Some(runtime) => drop(runtime.spawn(work)),
+            None => drop(tokio::spawn(work)),
+        }
+    }
+}
+
+impl Dialer {
+    /// Creates a dialer that proves the peer key of these settings.
+    pub fn new(tls: Arc<Tls>) -> Self {
+        Self { tls: Some(tls), ..Self::nowhere() }
+    }
+
+    /// Creates a dialer that never connects, for tests of a single manager.
+    pub fn nowhere() -> Self {
+        let (directory, is_raft_started) = Default::default();
+        Self { tls: None, directory, is_raft_started, runtime: Home(Handle::try_current().ok()) }
+    }
+
+    /// Lets Raft's calls through. Until then a starting manager only asks its peers which managers
+    /// were removed while it was offline.
+    pub fn start_raft(&self) {
+        self.is_raft_started.store(true, Ordering::Release);
+    }
+
+    pub fn is_raft_started(&self) -> bool {
+        self.is_raft_started.load(Ordering::Acquire)
+    }
+
+    /// Changes the set of peers, and closes connections whose keys are no longer accepted.
+    pub fn update(&self, change: impl FnOnce(&mut PeerSet)) {
+        let mut directory = self.directory.lock();
+        let Directory { peers, verified, channels, connections } = &mut *directory;
+        let before = peers.members().to_vec();
+        change(peers);
+        for old in before {
+            let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
+            if new.is_none_or(|new| new.addr != old.addr) {
+                verified.remove(&old.raft_id);
+                channels.retain(|(node, _), _| node != old.id.as_str());
+            }
+        }
+        connections.retain(|(node, key, is_revoked)| {
+            let Some(is_revoked) = is_revoked.upgrade() else { return false };
+            let is_accepted = peers.accepted(*key).is_some();
+            if !is_accepted {
+                is_revoked.store(true, Ordering::Release);
+                channels.retain(|(other, _), _| other != node);
+            }
+            is_accepted
+        });
+    }
+
+    /// Returns the node ID and Raft ID of the peer that may use this key.
+    pub fn peer_with(&self, key: KeyPin) -> Option<(NodeId, u64)> {
+        self.directory.lock().peers.accepted(key).map(|peer| (peer.id, peer.raft_id))
+    }
+
+    pub fn is_shunned(&self, raft_id: u64) -> bool {
+        self.directory.lock().peers.is_shunned(raft_id)
+    }
+
+    /// Whether a peer's reports about this manager count.
+    pub fn is_credible(&self, raft_id: u64) -> bool {
+        self.directory.lock().peers.is_credible(raft_id)
+    }
+
+    /// Returns the addresses of two members that each report the other's removal.
+    pub fn dispute(&self) -> Option<[String; 2]> {
+        self.directory.lock().peers.dispute()
+    }
+
+    /// Returns all members, including this manager, with the addresses in the membership.
+    pub fn members(&self) -> Vec<ListedManager> {
+        self.directory.lock().peers.members().to_vec()
+    }
+
+    /// Returns a member as the log or the join response lists it, without what peers offered.
+    pub fn known_member(&self, id: NodeId) -> Option<ListedManager> {
+        self.directory.lock().peers.known().members.iter().find(|member| member.id == id).cloned()
+    }
+
+    /// Dials a manager at this address from now on. Its key must have been seen there.
+    pub fn set_address(&self, id: NodeId, raft_id: u64, addr: &str) {
+        let mut directory = self.directory.lock();
+        if directory.address_of(id.as_str()).as_deref() != Some(addr) {
+            directory.verified.insert(raft_id, addr.to_owned());
+            directory.channels.retain(|(node, _), _| node != id.as_str());
+        }
+    }
+
+    /// Returns the address at which a manager's key was seen, also if it is not a member yet.
+    pub fn verified_address(&self, raft_id: u64) -> Option<String> {
+        self.directory.lock().verified.get(&raft_id).cloned()
+    }
+
+    /// Returns the address at which a member is dialed.
+    pub fn address_of(&self, node_id: &str) -> Option<String> {
+        self.directory.lock().address_of(node_id)
+    }
+
+    /// Returns the connection to a peer. It connects on first use, and fails unless that peer's key
+    /// answers.
+    pub fn channel(&self, node_id: &str, lane: Lane) -> Channel {
+        let mut directory = self.directory.lock();
+        let channel = directory.channels.entry((node_id.to_owned(), lane)).or_insert_with(|| {
+            let (tls, directory) = (self.tls.clone(), Arc::downgrade(&self.directory));
+            let (node_id, pace) = (node_id.to_owned(), Arc::new(Pace::default()));
+            let endpoint = endpoint().executor(self.runtime.clone());
+            endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+                let client = tls.as_ref().and_then(|tls| tls.peer_client());
+                let connecting = connect_peer(client, Weak::clone(&directory), node_id.clone());
+                Arc::clone(&pace).dial(connecting)
+            }))
+        });
+        channel.clone()
+    }
+
+    /// Connects to an address once, and returns the key that answered. The key may be anyone's.
+    pub async fn connect_any(&self, addr: &str) -> io::Result<(Channel, KeyPin)> {
+        let client = self.tls.as_ref().and_then(|tls| tls.peer_client());
+        let (stream, key) = handshake(client, addr.to_owned()).await?;
+        Ok((single_channel(stream).await?, key))
+    }
+
+    /// Makes later calls open new connections, after this manager's peer key has changed.
+    pub fn reconnect(&self) {
+        self.directory.lock().channels.clear();
+    }
+}
+
+impl Directory {
+    fn address_of(&self, node_id: &str) -> Option<String> {
+        let member = self.peers.members().iter().find(|peer| peer.id.as_str() == node_id)?;
+        Some(self.verified.get(&member.raft_id).unwrap_or(&member.addr).clone())
+    }
+}
+
+async fn connect_peer(
+    client: Option<Arc<ClientConfig>>,
+    directory: Weak<Mutex<Directory>>,
+    node_id: String,
+) -> io::Result<TokioIo<Revocable<Connected>>> {
+    let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
+    let directory = directory.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+    let addr = directory.lock().address_of(&node_id);
+    let addr = addr.ok_or_else(|| refused("the node is not a member of Raft"))?;
+    // In its own task, so that a call that times out does not abort the handshake.
+    let connecting = tokio::spawn(handshake(client, addr));
+    let (stream, key) = connecting.await.map_err(io::Error::other).flatten()?;
+    let mut directory = directory.lock();
+    if directory.peers.accepted(key).is_none_or(|peer| peer.id.as_str() != node_id) {
+        return Err(refused("the peer key at this address is not the manager's"));
+    }
+    let is_revoked = Arc::default();
+    directory.connections.retain(|(.., is_revoked)| is_revoked.strong_count() > 0);
+    directory.connections.push((node_id, key, Arc::downgrade(&is_revoked)));
+    Ok(TokioIo::new(Revocable { stream, is_revoked }))
+}
+
+async fn handshake(
+    client: Option<Arc<ClientConfig>>,
+    addr: String,
+) -> io::Result<(Connected, KeyPin)> {
+    let client = client.ok_or(io::ErrorKind::NotConnected)?;
+    let stream = connect(client, addr, PEER_LINK.to_owned()).await?;
+    let key = proven_key(stream.get_ref().get_ref().1)?;
+    Ok((stream, key))
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::peer_set::MemberList;
+
+    use super::*;
+
+    #[test]
+    fn an_address_from_before_a_demotion_is_not_used_after_the_next_promotion() {
+        let (dialer, id) = (Dialer::nowhere(), NodeId::from_entropy([1; 17]));
+        dialer.set_address(id, 7, "192.0.2.1:2377");
+        let promoted =
+            ListedManager { id, raft_id: 9, addr: "192.0.2.2:2377".into(), keys: vec![] };
+        let list = MemberList { index: 10, members: vec![promoted] };
+        dialer.update(|peers| peers.set_logged(list, Vec::new()));
+        assert_eq!(dialer.address_of(id.as_str()).unwrap(), "192.0.2.2:2377");
+    }
+}

@@ -1,0 +1,323 @@
+//! TLS of the node port: version 1.3 alone, both sides with certificates of the cluster, nothing resumed
+//! (a resumed session would skip the check of the certificate), and credentials that are exchanged live.
+
+mod authority;
+pub mod cork;
+mod dial;
+mod dialer;
+pub mod peer;
+mod peer_link;
+mod revocable;
+mod verifier;
+
+use std::sync::Arc;
+
+use coffer_pki::Credentials;
+use coffer_pki::public::KeyDigest;
+use parking_lot::RwLock;
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ServerConfig};
+
+use peer_link::PeerTls;
+use verifier::{AnyKey, KeyAlone, Known, PeerVerifier};
+
+pub use authority::{to_authority, to_issuer};
+pub use dial::{Shown, dial_lazily, dial_once, dial_shown, is_believed};
+pub use dialer::{Dialer, Lane};
+pub use peer_link::{PEER_LINK, proven_key};
+pub use verifier::UNKNOWN_KEY;
+
+/// gRPC speaks HTTP/2.
+const ALPN: &[u8] = b"h2";
+/// The same for a node whose certificate proves nothing any more, and its key alone does: it is let in to ask for a
+/// new one, and for nothing else.
+pub const ALPN_RETURN: &[u8] = b"coffer-return/1";
+
+/// Credentials that cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    #[error("a certificate in PEM does not read")]
+    Pem,
+    #[error("certificate and key cannot be used")]
+    Rustls(#[from] rustls::Error),
+    #[error("the root bundle cannot be used")]
+    Roots,
+}
+
+/// TLS as this node speaks it now.
+pub struct Tls {
+    current: RwLock<Current>,
+    /// The keys of roots that were given up.
+    denied: Arc<RwLock<Vec<KeyDigest>>>,
+    /// Only a manager has these.
+    peer: RwLock<Option<PeerTls>>,
+}
+
+#[derive(Clone)]
+struct Current {
+    server: Arc<ServerConfig>,
+    /// For nodes that return.
+    returning_server: Arc<ServerConfig>,
+    client: Arc<ClientConfig>,
+    /// For this node, if it has to return.
+    returning_client: Arc<ClientConfig>,
+    roots: Arc<str>,
+    chain: Arc<str>,
+}
+
+impl Tls {
+    /// Takes a node's credentials up.
+    pub fn new(credentials: &Credentials) -> Result<Self, TlsError> {
+        let denied = Arc::default();
+        let current = RwLock::new(Current::new(credentials, &denied)?);
+        Ok(Self { current, denied, peer: RwLock::default() })
+    }
+
+    /// Rejects certificates under these root keys from now on.
+    pub fn deny_roots(&self, keys: Vec<KeyDigest>) {
+        *self.denied.write() = keys;
+    }
+
+    /// Proves this key, in PKCS #8 DER, on every new connection of the peer link.
+    pub fn use_peer_key(&self, key: &[u8]) -> Result<(), TlsError> {
+        *self.peer.write() = Some(PeerTls::new(key)?);
+        Ok(())
+    }
+
+    /// Returns the settings for an outgoing connection of the peer link.
+    pub fn peer_client(&self) -> Option<Arc<ClientConfig>> {
+        self.peer.read().as_ref().map(|peer| Arc::clone(&peer.client))
+    }
+
+    /// New credentials, for every connection from now on.
+    pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
+        let next = Current::new(credentials, &self.denied)?;
+        *self.current.write() = next;
+        Ok(())
+    }
+
+    /// For the next connection that comes in.
+    pub fn server(&self) -> Arc<ServerConfig> {
+        self.current().server
+    }
+
+    /// Returns the settings for the name and protocol that a client asks for, if there are any.
+    pub fn server_for(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+        if hello.server_name() == Some(PEER_LINK) {
+            return self.peer.read().as_ref().map(|peer| Arc::clone(&peer.server));
+        }
+        let returns = hello.alpn().is_some_and(|mut all| all.any(|one| one == ALPN_RETURN));
+        Some(if returns { self.current().returning_server } else { self.server() })
+    }
+
+    /// For the next connection that goes out.
+    pub fn client(&self) -> Arc<ClientConfig> {
+        self.current().client
+    }
+
+    /// The same, believing nobody but who proves one of these keys.
+    pub fn client_of(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
+        let current = self.current();
+        let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.denied))?;
+        let mut client = ClientConfig::clone(&current.client);
+        client.dangerous().set_certificate_verifier(Arc::new(Known { verifier, keys }));
+        Ok(Arc::new(client))
+    }
+
+    /// The same, connecting to whoever answers: who that is must be found out before anything is believed or given.
+    pub fn client_of_anybody(&self) -> Arc<ClientConfig> {
+        let mut client = ClientConfig::clone(&self.current().client);
+        client.dangerous().set_certificate_verifier(Arc::new(KeyAlone));
+        Arc::new(client)
+    }
+
+    /// The same for a node that nobody believes by its certificate any more.
+    pub fn returning_client(&self) -> Arc<ClientConfig> {
+        self.current().returning_client
+    }
+
+    /// The root bundle in PEM.
+    pub fn roots(&self) -> Arc<str> {
+        self.current().roots
+    }
+
+    /// This node's certificate in PEM, and what leads from it to the root.
+    pub fn chain(&self) -> Arc<str> {
+        self.current().chain
+    }
+
+    fn current(&self) -> Current {
+        self.current.read().clone()
+    }
+}
+
+impl Current {
+    fn new(
+        credentials: &Credentials,
+        denied: &Arc<RwLock<Vec<KeyDigest>>>,
+    ) -> Result<Self, TlsError> {
+        let chain = certificates(&credentials.chain)?;
+        let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(denied))?;
+        let of_nodes: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
+        let of_managers: Arc<dyn ServerCertVerifier> = verifier;
+        let key = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(credentials.key.to_vec()));
+        let server = |verifier: Arc<dyn ClientCertVerifier>, alpn: &[u8]| {
+            let mut server = ServerConfig::builder_with_provider(provider())
+                .with_protocol_versions(&[&TLS13])?
+                .with_client_cert_verifier(verifier)
+                .with_single_cert(chain.clone(), key())?;
+            server.send_tls13_tickets = 0;
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.alpn_protocols = vec![alpn.to_vec()];
+            Ok::<_, TlsError>(Arc::new(server))
+        };
+        let client = |alpn: &[u8]| {
+            let mut client = ClientConfig::builder_with_provider(provider())
+                .with_protocol_versions(&[&TLS13])?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::clone(&of_managers))
+                .with_client_auth_cert(chain.clone(), key())?;
+            client.resumption = Resumption::disabled();
+            client.alpn_protocols = vec![alpn.to_vec()];
+            Ok::<_, TlsError>(Arc::new(client))
+        };
+        Ok(Self {
+            server: server(of_nodes, ALPN)?,
+            returning_server: server(Arc::new(KeyAlone), ALPN_RETURN)?,
+            client: client(ALPN)?,
+            returning_client: client(ALPN_RETURN)?,
+            roots: credentials.roots.as_str().into(),
+            chain: credentials.chain.as_str().into(),
+        })
+    }
+}
+
+/// A client without a certificate that believes a root: for whoever joins.
+pub fn joining(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
+    unproven(PeerVerifier::new(roots, Arc::default())?)
+}
+
+/// A client that believes whoever answers: for fetching the root, whose digest is then compared with the
+/// token's, and for nothing else.
+pub fn first_contact() -> Result<Arc<ClientConfig>, TlsError> {
+    unproven(Arc::new(KeyAlone))
+}
+
+fn unproven(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, TlsError> {
+    let mut client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    client.resumption = Resumption::disabled();
+    client.alpn_protocols = vec![ALPN.to_vec()];
+    Ok(Arc::new(client))
+}
+
+/// TLS of `--api-addr`: Docker's clients speak HTTP/1, and `coffer` gRPC.
+pub fn for_people(certificates: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .expect("the provider speaks TLS 1.3")
+        .with_client_cert_verifier(Arc::new(AnyKey))
+        .with_cert_resolver(certificates);
+    // A resumed session would skip the proof of the key.
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
+    Arc::new(config)
+}
+
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let read = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    read.ok().filter(|read| !read.is_empty()).ok_or(TlsError::Pem)
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_pki::identity::Role;
+    use coffer_testkit::{credentials, credentials_as};
+    use rustls::pki_types::ServerName;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    /// A handshake of a client that asks for a name; whether the server then has a certificate of it.
+    async fn shake(server: &Tls, client: Arc<ClientConfig>, name: &'static str) -> Option<bool> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let acceptor = TlsAcceptor::from(server.server());
+        let accepting = async {
+            let (stream, _) = listener.accept().await.unwrap();
+            let stream = acceptor.accept(stream).await.ok()?;
+            Some(stream.get_ref().1.peer_certificates().is_some())
+        };
+        let connecting = async {
+            let stream = TcpStream::connect(addr).await.unwrap();
+            let name = ServerName::try_from(name).unwrap();
+            TlsConnector::from(client).connect(name, stream).await.ok()
+        };
+        let (accepted, connected) = tokio::join!(accepting, connecting);
+        connected.and(accepted)
+    }
+
+    // Case C43.
+    #[tokio::test]
+    async fn nodes_of_one_cluster_reach_each_other_by_their_ids_alone() {
+        let own = credentials("node1");
+        let tls = Tls::new(&own).unwrap();
+        assert_eq!(shake(&tls, tls.client(), "node1").await, Some(true));
+        assert_eq!(shake(&tls, tls.client(), "node2").await, None, "another node answers there");
+        assert_eq!(shake(&tls, joining(&own.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(shake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
+    }
+
+    // Case C42.
+    #[tokio::test]
+    async fn a_worker_is_believed_by_nobody_who_looks_for_a_manager() {
+        let worker = credentials_as("node1", Role::Worker);
+        let tls = Tls::new(&worker).unwrap();
+        assert_eq!(shake(&tls, tls.client(), "node1").await, None, "by its own name");
+        assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), "node1").await, None);
+        for name in ["swarm-ca", "swarm-manager"] {
+            assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), name).await, None, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nodes_of_another_cluster_are_not_let_in_and_not_believed() {
+        let (here, there) = (Tls::new(&credentials("node1")).unwrap(), credentials("node1"));
+        let stranger = Tls::new(&there).unwrap();
+        assert_eq!(shake(&here, stranger.client(), "node1").await, None);
+        assert_eq!(shake(&here, joining(&there.roots).unwrap(), "swarm-ca").await, None);
+    }
+
+    #[tokio::test]
+    async fn new_credentials_are_used_from_the_next_connection_on() {
+        let tls = Tls::new(&credentials("node1")).unwrap();
+        let next = credentials("node1");
+        tls.exchange(&next).unwrap();
+        assert_eq!(shake(&tls, joining(&next.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(tls.roots().as_ref(), next.roots);
+    }
+
+    #[test]
+    fn what_is_no_certificate_is_refused() {
+        let own = credentials("node1");
+        let broken = Credentials { chain: "no".into(), key: own.key.clone(), roots: own.roots };
+        assert!(matches!(Tls::new(&broken), Err(TlsError::Pem)));
+        assert!(matches!(joining("no root"), Err(TlsError::Pem)));
+    }
+}

@@ -1,0 +1,139 @@
+//! TLS of the peer link, over which managers call each other.
+//!
+//! Both sides prove a raw public key (RFC 7250). There are no certificates, so no root, expiry or
+//! clock can keep two managers apart. The handshake accepts any key: the caller must then look it
+//! up in Raft's membership before it sends or trusts anything.
+
+use std::io;
+use std::sync::Arc;
+
+use coffer_core::node::KeyPin;
+use coffer_pki::public::PublicKey;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::pki_types::{
+    CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
+use rustls::sign::CertifiedKey;
+use rustls::version::TLS13;
+use rustls::{
+    ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme,
+};
+
+use super::verifier::algorithms;
+use super::{ALPN, provider};
+
+/// The TLS server name that selects the peer link on the node port.
+pub const PEER_LINK: &str = "coffer-peer";
+
+/// The TLS settings for one peer key.
+#[derive(Clone)]
+pub(super) struct PeerTls {
+    pub server: Arc<ServerConfig>,
+    pub client: Arc<ClientConfig>,
+}
+
+impl PeerTls {
+    /// Builds the settings from a key in PKCS #8 DER.
+    pub(super) fn new(key: &[u8]) -> Result<Self, Error> {
+        let key = PrivatePkcs8KeyDer::from(key.to_vec()).into();
+        let key = provider().key_provider.load_private_key(key)?;
+        let public = key.public_key().ok_or_else(|| Error::General("no public key".into()))?;
+        let public = CertificateDer::from(public.to_vec());
+        let own = Arc::new(CertifiedKey::new(vec![public], key));
+        let mut server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(Arc::new(RawKey))
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
+        // A resumed session would skip the proof of the key.
+        server.send_tls13_tickets = 0;
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.alpn_protocols = vec![ALPN.to_vec()];
+        let mut client = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(RawKey))
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
+        client.resumption = Resumption::disabled();
+        client.alpn_protocols = vec![ALPN.to_vec()];
+        Ok(Self { server: Arc::new(server), client: Arc::new(client) })
+    }
+}
+
+/// Returns the key that the other side of a peer link proved.
+pub fn proven_key(session: &CommonState) -> io::Result<KeyPin> {
+    let shown = session.peer_certificates().and_then(<[_]>::first);
+    let key = PublicKey::from_der(shown.map_or(&[], |key| key.as_ref()));
+    Ok(KeyPin(*key.map_err(io::Error::other)?.digest().bytes()))
+}
+
+/// A verifier that only checks possession of the key.
+#[derive(Debug)]
+struct RawKey;
+
+macro_rules! verifies_raw_keys {
+    () => {
+        fn requires_raw_public_keys(&self) -> bool {
+            true
+        }
+
+        fn verify_tls12_signature(
+            &self,
+            _message: &[u8],
+            _key: &CertificateDer<'_>,
+            _signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(Error::General("TLS 1.2 is not supported".into()))
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            key: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let key = SubjectPublicKeyInfoDer::from(key.as_ref());
+            verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms())
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            vec![SignatureScheme::ECDSA_NISTP256_SHA256]
+        }
+    };
+}
+
+impl ServerCertVerifier for RawKey {
+    fn verify_server_cert(
+        &self,
+        _key: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verifies_raw_keys!();
+}
+
+impl ClientCertVerifier for RawKey {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _key: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verifies_raw_keys!();
+}
