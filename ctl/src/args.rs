@@ -58,7 +58,6 @@ pub(crate) use login::{CanIArgs, ContextCommand, LoginArgs, LoginCommand};
 pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
 pub(crate) use reading::{ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
-pub(crate) use refused::NO_TICKETS;
 pub(crate) use root::RootArgs;
 pub(crate) use service::{
     CreateServiceArgs, LogsArgs, RunArgs, ServiceCommand, UpdateServiceArgs, WaitArgs,
@@ -131,12 +130,6 @@ pub(crate) enum Command {
         after_help = "Exits with what the command exits with, and with 125 if it was not started. With a context, the node is the manager that answers.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
     )]
     Run(Box<RunArgs>),
-    /// Say what replaced one-time tickets
-    #[command(hide = true, disable_help_flag = true, after_help = "Example:\n  coffer ticket")]
-    Ticket {
-        #[arg(value_name = "WORD", trailing_var_arg = true, allow_hyphen_values = true)]
-        typed: Vec<String>,
-    },
     /// Show what happens to secrets, configs, services, nodes and the swarm, as it happens
     Events(EventsArgs),
     /// Show who did what, and verify the audit log
@@ -402,7 +395,6 @@ pub(crate) fn command() -> clap::Command {
     let command = Cli::command().mut_subcommand("config", value::speak_of_configs);
     let command = command.mut_subcommand("service", refused::name_what_is_not_done);
     let command = command.mut_subcommand("service", service::hide_defaults_of_updates);
-    let command = command.mut_subcommand("run", refused::name_what_run_does_not);
     let command = command.mut_subcommand("swarm", refused::name_what_swarms_do_not);
     command.mut_subcommand("stack", refused::name_what_stacks_do_not)
 }

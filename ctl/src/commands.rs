@@ -35,7 +35,7 @@ mod volume;
 use coffer_core::versioned::Class;
 
 use crate::args::{
-    BackupCommand, Command, JoinTokenArgs, LoginCommand, NO_TICKETS, NodeCommand, SecretCommand,
+    BackupCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand, SecretCommand,
     ServiceCommand, SwarmCommand,
 };
 use crate::commands::tasks::Of;
@@ -67,7 +67,6 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         Command::Stack(command) => Box::pin(stack::run(&host()?, command)).await,
         Command::Volume(command) => Box::pin(volume::run(&host()?, command)).await,
         Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
-        Command::Ticket { .. } => Err(Failure::new(NO_TICKETS)),
         Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
         Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
         // It asks no daemon, so that any context will do.

@@ -19,7 +19,7 @@ fn main() -> ExitCode {
         return keygen::main();
     }
     // The process above a daemon.
-    if coffer_runner::supervisor::NAMES.iter().any(is) {
+    if is(&coffer_runner::supervisor::NAME) {
         return coffer_daemon::start::supervise();
     }
     coffer_memory::sys::keep_little_memory();

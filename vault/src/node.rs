@@ -33,7 +33,7 @@ use coffer_manager::controllers::audit_heads::AuditHeads;
 use coffer_manager::controllers::backup_schedule::BackupSchedule;
 use coffer_manager::controllers::certificate_renewal::CertificateRenewal;
 use coffer_manager::controllers::clock_skew::ClockSkew;
-use coffer_manager::controllers::feature_level::{self, FeatureLevel};
+use coffer_manager::controllers::feature_level::FeatureLevel;
 use coffer_manager::controllers::join_token_rotation::JoinTokenRotation;
 use coffer_manager::controllers::peer_key_rotation::PeerKeyRotation;
 use coffer_manager::controllers::raft_membership::RaftMembership;
@@ -448,7 +448,6 @@ impl Daemon {
         let node_id = manager.node_id();
         tracing::info!(node = %node_id, "cluster founded");
         self.start_manager(Arc::clone(&manager), port).await;
-        feature_level::risen(&manager).await;
         let unlock_key = manager.unlock_keys(coffer_raft::Freshness::Newest).await?.active;
         Ok(Founded { node_id, tokens: self.join_tokens().await?, unlock_key })
     }

@@ -18,13 +18,3 @@ fn the_program_that_is_given_away_has_no_bug_built_in() {
         assert_eq!(holds(text), cfg!(debug_assertions), "{text}");
     }
 }
-
-/// Units of earlier versions name it so.
-#[test]
-fn the_supervisor_starts_under_its_former_name_too() {
-    for (name, is_known) in [("supervisor", true), ("holder", true), ("another", false)] {
-        let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_cofferd"));
-        let ended = program.args([name, "--help"]).output().expect("it starts");
-        assert_eq!(ended.status.success(), is_known, "{name}");
-    }
-}

@@ -12,7 +12,6 @@ const AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that d
 const STACK_AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it in the file as x-coffer.registry_secret";
 const DIGEST: &str = "an image is fetched as it is named: leave the flag out, or name a digest";
 const LIMIT: &str = "what can be said is --limit-cpu, --limit-memory and --limit-pids";
-pub(crate) const NO_TICKETS: &str = "tickets were removed: run 'coffer login' on that machine, then 'coffer exec --secret VARIABLE=NAME -- COMMAND'. See 'coffer access --help'";
 
 /// Names without the dashes, and what to do instead.
 type Refusals = &'static [(&'static [&'static str], &'static str)];
@@ -77,11 +76,6 @@ pub(super) fn name_what_swarms_do_not(swarm: Command) -> Command {
         })
         .mut_subcommand("join", |join| with_refusals(join, OF_NODES))
         .mut_subcommand("update", |update| with_refusals(update, TUNED))
-}
-
-/// The same for `coffer run`.
-pub(super) fn name_what_run_does_not(run: Command) -> Command {
-    with_refusals(run, &[(&["ticket-file"], NO_TICKETS)])
 }
 
 fn with_refusals(command: Command, refused: Refusals) -> Command {

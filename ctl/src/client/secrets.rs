@@ -71,7 +71,6 @@ impl Client {
         };
         let request = Wiped(v1::RotateValuesRequest {
             versions: values.into_iter().map(new_version).collect(),
-            // An older daemon does not know canaries: there the versions wait.
             keep_pending: !rotation.is_active || rotation.canary > 0,
             canary: rotation.canary.into(),
             only_changed: rotation.only_changed,

@@ -1,13 +1,12 @@
 //! Services, their tasks, and what the tasks wrote.
 
-use coffer_core::feature::{self, Level};
 use coffer_core::service::ServiceSpec;
 use coffer_proto::v1;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_service_spec::Service;
 use coffer_service_spec::message::spec_to;
 
-use super::{Answers, CallError, Channel, Client, Refusal, convert, filled, not_understood};
+use super::{Answers, CallError, Channel, Client, convert, filled, not_understood};
 use crate::chance;
 use crate::client::VolumeStatus;
 use crate::limits::PAGES_MAX;
@@ -25,20 +24,7 @@ impl Client {
         ServicesClient::new(self.channel.clone())
     }
 
-    /// A daemon that knows no jobs would skip the field that says so, and restart the tasks for ever.
-    async fn refuse_unknown_job(&self, spec: &ServiceSpec) -> Result<(), CallError> {
-        if !spec.is_job() {
-            return Ok(());
-        }
-        let level = Level(Box::pin(self.status()).await?.level);
-        feature::permit(feature::JOBS, level).map_err(|low| CallError::Refused {
-            message: low.to_string(),
-            refusal: Refusal::Precondition,
-        })
-    }
-
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
-        self.refuse_unknown_job(spec).await?;
         let request = v1::CreateServiceRequest {
             spec: Some(spec_to(spec)),
             request_id: chance::bytes::<16>().to_vec(),
@@ -112,7 +98,6 @@ impl Client {
         seen: &Service,
         spec: &ServiceSpec,
     ) -> Result<(), CallError> {
-        self.refuse_unknown_job(spec).await?;
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let spec = Some(spec_to(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };

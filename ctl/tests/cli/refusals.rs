@@ -129,16 +129,6 @@ fn a_service_command_that_does_not_parse_ends_with_125_and_the_usage() {
 }
 
 #[test]
-fn whoever_types_a_ticket_command_is_told_what_to_use_instead() {
-    for line in ["ticket", "ticket --help", "ticket create --node a", "run --ticket-file t -- true"]
-    {
-        let run = refused(&line.split(' ').collect::<Vec<_>>());
-        let first = run.stderr.lines().next().unwrap_or_default();
-        assert!(run.code != Some(0) && first.contains("'coffer exec "), "{line}: {run:?}");
-    }
-}
-
-#[test]
 fn a_usage_names_no_flag_that_nobody_typed() {
     let mut command = coffer();
     command.args(["service", "rm"]).env("COFFER_HOST", "unix:///none.sock");

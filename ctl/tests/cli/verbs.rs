@@ -395,10 +395,3 @@ fn a_shell_completes_words_and_names() {
         assert!(tries.len() < 10, "{typed}: {tries:?}");
     }
 }
-
-#[test]
-fn a_job_is_not_sent_to_a_daemon_that_would_run_it_for_ever() {
-    let job = ["service", "create", "-d", "--name", "j", "--mode", "global-job", "--", "true"];
-    let run = Fake::start().run(&job, b"");
-    assert!(run.code == Some(1) && run.stderr.contains("needs feature level 13"), "{run:?}");
-}

@@ -65,7 +65,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 72, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 92, 105, 106, 120, 150, 130, 160, 161"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -97,8 +97,6 @@ pub mod command {
         DestroyVersion(super::DestroyVersion),
         #[prost(message, tag = "21")]
         Update(super::Update),
-        #[prost(uint32, tag = "22")]
-        UseEpoch(u32),
         #[prost(message, tag = "23")]
         Reseal(super::Reseal),
         #[prost(message, tag = "24")]
@@ -130,7 +128,6 @@ pub mod command {
         /// The pending key of this version, sealed as the active one.
         #[prost(message, tag = "140")]
         ActivateUnlockKey(super::VersionedUnlockKey),
-        /// As use_epoch, with which key is meant.
         #[prost(message, tag = "42")]
         UseKey(super::UseKey),
         #[prost(message, tag = "43")]
@@ -153,8 +150,6 @@ pub mod command {
         UpdateService(super::UpdateService),
         #[prost(message, tag = "71")]
         RollbackService(super::RollbackService),
-        #[prost(message, tag = "72")]
-        RedeemTicket(super::RedeemTicket),
         #[prost(message, tag = "85")]
         ConfirmNode(super::ConfirmNode),
         #[prost(message, tag = "86")]
@@ -1582,7 +1577,7 @@ pub struct RenewNode {
     pub end_secs: u64,
     #[prost(uint32, tag = "5")]
     pub role: u32,
-    /// The key that the node proved itself with; absent in entries of before that was told.
+    /// The key that the node proved itself with, if it did.
     #[prost(bytes = "vec", tag = "6")]
     pub proven: ::prost::alloc::vec::Vec<u8>,
     /// What a stock engine asked with.
@@ -1609,7 +1604,7 @@ pub struct PlaceManager {
     #[prost(message, optional, tag = "6")]
     pub machine: ::core::option::Option<Machine>,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateToken {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -1626,29 +1621,8 @@ pub struct CreateToken {
     /// The node that it is for; empty for a new one.
     #[prost(string, tag = "6")]
     pub node: ::prost::alloc::string::String,
-    /// Absent of what lets nodes in.
-    #[prost(message, optional, tag = "7")]
-    pub ticket: ::core::option::Option<Ticket>,
 }
-/// What the command of a one-time ticket may read. Only older versions write tickets.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Ticket {
-    #[prost(message, repeated, tag = "1")]
-    pub grants: ::prost::alloc::vec::Vec<super::super::spec::v1::Grant>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RedeemTicket {
-    #[prost(bytes = "vec", tag = "1")]
-    pub digest: ::prost::alloc::vec::Vec<u8>,
-    #[prost(string, tag = "2")]
-    pub node: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub service: ::prost::alloc::string::String,
-    /// Without grants.
-    #[prost(message, optional, tag = "4")]
-    pub spec: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
@@ -1670,8 +1644,6 @@ pub struct Token {
     pub revoked_at: ::core::option::Option<u64>,
     #[prost(string, tag = "10")]
     pub node: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "11")]
-    pub ticket: ::core::option::Option<Ticket>,
 }
 /// A node may come back until then: seconds since 1970.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1821,7 +1793,6 @@ pub struct TaskStatus {
     pub error: ::prost::alloc::string::String,
     #[prost(int32, optional, tag = "4")]
     pub exit_code: ::core::option::Option<i32>,
-    /// Passed over below feature level 13.
     #[prost(message, optional, tag = "5")]
     pub container: ::core::option::Option<super::super::spec::v1::ContainerStatus>,
 }

@@ -2100,8 +2100,6 @@ pub struct AuditFilter {
     pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, repeated, tag = "5")]
     pub calls: ::prost::alloc::vec::Vec<u32>,
-    #[prost(string, repeated, tag = "6")]
-    pub logs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "7")]
     pub refused: bool,
     /// Only the removal of an object with this name or ID.

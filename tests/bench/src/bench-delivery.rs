@@ -205,17 +205,9 @@ impl<'a> Bench<'a> {
             ..ServiceSpec::default()
         };
         let mut services = ServicesClient::new(wire.clone());
-        loop {
-            let request = CreateServiceRequest { spec: Some(spec.clone()), ..Default::default() };
-            match services.create_service(request).await {
-                Ok(_) => return Ok(out),
-                // Until the cluster's level has risen.
-                Err(status) if status.message().contains("feature level") => {
-                    sleep(Duration::from_millis(50)).await;
-                }
-                Err(status) => return Err(status.into()),
-            }
-        }
+        let request = CreateServiceRequest { spec: Some(spec), ..Default::default() };
+        services.create_service(request).await?;
+        Ok(out)
     }
 
     /// What reads cost beside those of a tmpfs.

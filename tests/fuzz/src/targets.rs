@@ -37,7 +37,7 @@ pub type Hostile = fn(&[u8]);
 
 /// Every target with its name, and the golden vectors that it starts from.
 pub const ALL: [(&str, Hostile, &[&str]); 20] = [
-    ("audit", audit, &["audit-record-7", "audit-record-4-issued"]),
+    ("audit", audit, &["audit-record"]),
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
     ("csr", request, &[]),

@@ -53,9 +53,3 @@ pub fn credentials_as(node: &str, role: Role) -> Credentials {
     let chain = issue_leaf(&plan, &public, &roots, &root_key).unwrap();
     Credentials { chain, key: own.expose().to_vec().into(), roots }
 }
-
-/// Returns the bytes of `vault/vectors/NAME.hex`.
-pub fn golden(name: &str) -> Vec<u8> {
-    let text = fs::read_to_string(vector_path(name)).unwrap().replace('\n', "");
-    HEXLOWER.decode(text.as_bytes()).unwrap()
-}

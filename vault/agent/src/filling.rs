@@ -123,7 +123,7 @@ impl Filler<'_> {
 
     /// A text that is no secret.
     pub fn text(&self, text: &str) -> Result<String, FillError> {
-        // Most are no templates, and an older manager says nothing of the task.
+        // Most are no templates.
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }

@@ -373,7 +373,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(Record::decode(&bytes[..length]).is_err(), "{length}");
         }
-        // What the versions of before wrote: the task ends, and another one comes.
+        // An unreadable record: the task ends, and another one comes.
         assert!(Record::decode(&[3; 99]).is_err());
     }
 }

@@ -41,7 +41,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use assigned::Assigned;
+pub use assigned::Assigned;
 pub use coffer_storage::worker::Known;
 pub use session::{Ended, Said, Word, keep_session};
 
@@ -95,7 +95,7 @@ pub struct Worker {
     disk_key: DiskKey,
     tls: Tls,
     known: Mutex<Known>,
-    /// The managers by their keys. Nobody, while those who lead run an older version.
+    /// The managers by their keys.
     remembered: Mutex<Remembered>,
     /// The addresses of `--manager-addr`. Whoever answers there must still prove a known key.
     hints: Vec<SocketAddr>,
@@ -143,12 +143,7 @@ impl WorkerFiles {
         let known = read(known_file::NAME)?;
         let context = membership.context();
         let known = Known::parse(disk_key.expose(), &context, &known)?;
-        // Older versions have no such file.
-        let remembered = if home.contains(&path.join(managers::NAME)) {
-            managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?
-        } else {
-            Remembered::default()
-        };
+        let remembered = managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?;
         Ok(Self { folder, disk_key, membership, credentials, known, remembered })
     }
 }
@@ -257,10 +252,6 @@ impl Worker {
     /// For connections to managers that are known here, whoever else has a certificate.
     pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let remembered = self.remembered();
-        if remembered == Remembered::default() {
-            // Those who lead run an older version, which tells no keys.
-            return Ok(self.tls.client());
-        }
         let keys = remembered.managers.iter().flat_map(|manager| &manager.keys);
         self.tls.client_of(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
     }
@@ -285,11 +276,7 @@ impl Worker {
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let asker = Asker { tls: &self.tls, cluster: self.membership.cluster };
-        let said = match before.known().as_slice() {
-            // The first that tells their keys, after an upgrade: their certificates alone were believed until now.
-            [] => asker.ask_certified(addrs).await,
-            known => asker.ask_known(known, addrs).await,
-        };
+        let said = asker.ask_known(&before.known(), addrs).await;
         let after = before.clone().after(&said);
         let is_known = after == before && self.known().managers == peers(&after.managers);
         if said.is_empty() || is_known {

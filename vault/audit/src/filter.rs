@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use coffer_core::audit::Log;
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 
@@ -21,8 +20,6 @@ pub struct Filter {
     pub objects: Vec<ObjectId>,
     /// 0 stands for what the cluster did by itself.
     pub calls: Vec<u16>,
-    /// The log of changes of an earlier version holds records of all kinds.
-    pub logs: Vec<Log>,
     pub is_refused: bool,
     /// The name or ID of an object whose removal is wanted.
     pub removed: Option<String>,
@@ -83,7 +80,6 @@ pub(super) enum Term<'a> {
     Address(IpAddr),
     Object(ObjectId),
     Call(u16),
-    Log(Log),
     Refused,
     /// Each ID without a name is looked for, so this stands twice in a summary: next to no run is read in vain.
     Removed(&'a str, bool),
@@ -109,7 +105,6 @@ impl<'a> Matcher<'a> {
             who.flatten().collect(),
             filter.calls.iter().copied().map(Term::Call).collect(),
             filter.is_refused.then_some(Term::Refused).into_iter().collect(),
-            filter.logs.iter().copied().map(Term::Log).collect(),
         ];
         clauses.retain(|clause| !clause.is_empty());
         Self { filter, clauses }
@@ -141,7 +136,6 @@ impl Record {
             actor.address.map(Term::Address),
             (actor.call != 0 || self.has_no_caller()).then_some(Term::Call(actor.call)),
             (self.outcome != 0).then_some(Term::Refused),
-            Some(Term::Log(self.log())),
         ];
         let removed = self.removed.iter().flat_map(|one| [one.id.as_str(), one.name.as_str()]);
         let removed = removed.flat_map(|text| [false, true].map(|half| Term::Removed(text, half)));

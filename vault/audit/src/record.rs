@@ -1,4 +1,4 @@
-//! One audit record, and its bytes (`docs/formats.md`, "Audit"). The newest version is written, and all are read.
+//! One audit record, and its bytes (`docs/formats.md`, "Audit").
 
 use std::sync::Arc;
 
@@ -11,17 +11,7 @@ use coffer_core::time::Timestamp;
 use coffer_pki::client::Holder;
 use coffer_pki::issued::Record as Issued;
 
-/// The first versions with the node, with certificates that were issued, with the caller's certificate, with a number of
-/// calls, and with who it was.
-const WITH_NODE: u8 = 2;
-const WITH_ISSUED: u8 = 3;
-const WITH_CLIENT: u8 = 4;
-const WITH_TIMES: u8 = 5;
-const WITH_ATTRIBUTION: u8 = 6;
-/// With the digest of the record before, an address, a note, and the names of what was removed.
-const WITH_PREVIOUS: u8 = 7;
-/// With the versions of the objects, and the user who logged in.
-const VERSION: u8 = 8;
+const VERSION: u8 = 1;
 /// In place of a node that is not known.
 const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
 const ID_BYTES: usize = 25;
@@ -107,7 +97,7 @@ impl Record {
 
     /// The call as people are shown it.
     pub fn call(&self) -> &'static str {
-        match Call::path_of_number(self.actor.call) {
+        match Call::from_number(self.actor.call).map(Call::path) {
             Some(path) => path,
             None if !self.has_no_caller() => "",
             None if !self.versions.is_empty() => "canary",
@@ -221,18 +211,16 @@ impl Record {
         self.actor.address.map_or_else(String::new, |one| one.to_string())
     }
 
-    /// The digest that a record's bytes name for the one before; none in earlier versions.
+    /// Returns the digest of the record before, as a record's bytes name it.
     pub(super) fn previous(bytes: &[u8]) -> Option<&[u8; 32]> {
-        bytes.split_first().filter(|(version, _)| **version >= WITH_PREVIOUS)?.1.first_chunk()
+        bytes.split_first()?.1.first_chunk()
     }
 
-    /// Reads a record; `None` for one of a newer version.
+    /// Reads a record; `None` for one of another version.
     pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
-        let [version] = take(rest).filter(|[version]| (1..=VERSION).contains(version))?;
-        if version >= WITH_PREVIOUS {
-            take::<32>(rest)?;
-        }
+        take(rest).filter(|version| *version == [VERSION])?;
+        take::<32>(rest)?;
         let at = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
         let mut record = Self { number, ..Self::new(at, Actor::NOBODY, None) };
         record.actor.uid = u32::from_le_bytes(take(rest)?);
@@ -243,36 +231,26 @@ impl Record {
         let has_request = take_flag(rest)?;
         record.request = Some(take(rest)?).filter(|_| has_request);
         record.touched = (0..take_count(rest)?).map(|_| take_id(rest)).collect::<Option<_>>()?;
-        if version >= WITH_ISSUED {
-            let [count] = take(rest)?;
-            let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
-            record.issued = issued.collect::<Option<_>>()?;
-        }
-        if version == WITH_CLIENT || version >= WITH_TIMES && take_flag(rest)? {
+        let [count] = take(rest)?;
+        let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
+        record.issued = issued.collect::<Option<_>>()?;
+        if take_flag(rest)? {
             record.actor.client = Some(Arc::new(Holder::new(take_text(rest)?, take_short(rest)?)));
         }
-        if version >= WITH_TIMES {
-            record.times = u32::from_le_bytes(take(rest)?);
+        record.times = u32::from_le_bytes(take(rest)?);
+        let Attribution { identity, login, binding, detail, .. } = &mut record.attribution;
+        for text in [identity, login, binding, detail] {
+            take_text(rest)?.clone_into(text);
         }
-        if version >= WITH_ATTRIBUTION {
-            let Attribution { identity, login, binding, detail, .. } = &mut record.attribution;
-            for text in [identity, login, binding, detail] {
-                take_text(rest)?.clone_into(text);
-            }
-        }
-        if version >= WITH_PREVIOUS {
-            record.actor.address = take_text(rest)?.parse().ok();
-            record.actor.note = Note::new(take_text(rest)?);
-            record.removed =
-                (0..take_count(rest)?).map(|_| take_removed(rest)).collect::<Option<_>>()?;
-        }
-        if version >= VERSION {
-            let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
-            record.versions = versions.collect::<Option<_>>()?;
-            record.actor.login_user =
-                Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
-        }
-        let node = if version >= WITH_NODE { take(rest)? } else { NO_NODE };
+        record.actor.address = take_text(rest)?.parse().ok();
+        record.actor.note = Note::new(take_text(rest)?);
+        record.removed =
+            (0..take_count(rest)?).map(|_| take_removed(rest)).collect::<Option<_>>()?;
+        let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
+        record.versions = versions.collect::<Option<_>>()?;
+        record.actor.login_user =
+            Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
+        let node = take(rest)?;
         if node != NO_NODE {
             record.actor.node = Some(NodeId::parse(std::str::from_utf8(&node).ok()?).ok()?);
         }
@@ -330,12 +308,12 @@ fn take_removed(bytes: &mut &[u8]) -> Option<Removed> {
 #[cfg(test)]
 mod tests {
     use coffer_pki::issued::{CHAIN_START, Facts};
-    use coffer_testkit::{assert_golden, golden};
+    use coffer_testkit::assert_golden;
 
     use super::*;
 
     #[test]
-    fn a_record_of_any_version_reads_as_it_was_written_and_no_other_way() {
+    fn a_record_reads_as_it_was_written_and_no_other_way() {
         let node = Some(NodeId::from_entropy([3; 17]));
         let actor = Actor { uid: 1000, pid: 77, call: 20, node, ..Actor::NOBODY };
         let record = Record {
@@ -351,7 +329,6 @@ mod tests {
         let with_issued = Record { issued, ..record.clone() };
         let client =
             Actor { client: Some(Arc::new(Holder::new("laptop", &[0x4a, 0x3f]))), ..actor };
-        let with_client = Record { actor: client.clone(), ..record.clone() };
         let [identity, login, binding, detail] =
             ["alice", "session 1", "shop admin shop-*", "logout"].map(str::to_owned);
         let attribution = Attribution { identity, login, binding, detail, note: Note::NONE };
@@ -359,40 +336,22 @@ mod tests {
             actor: Actor {
                 address: "2001:db8::1".parse().ok(),
                 note: Note::new("sub=x"),
-                ..client.clone()
+                ..client
             },
-            attribution: attribution.clone(),
+            attribution,
             removed: KINDS
                 .map(|kind| Removed { kind, id: ObjectId::LEAST, name: "db".into() })
                 .into(),
-            ..with_issued.clone()
+            ..with_issued
         };
         let by_sudo = Actor { login_user: Some("lea".into()), ..newest.actor.clone() };
-        let with_versions = Record { actor: by_sudo, versions: vec![3, 1], ..newest.clone() };
-        assert_golden("audit-record-8", &with_versions.encode(&[5; 32]));
-        assert_eq!(Record::previous(&golden("audit-record-7")), Some(&[5; 32]));
-        for (name, record) in [
-            ("audit-record-8", with_versions),
-            ("audit-record-7", newest),
-            ("audit-record-6", Record { attribution, ..record.clone() }),
-            ("audit-record-5", Record { times: 9, ..record.clone() }),
-            ("audit-record-5-client", Record { times: 9, ..with_client.clone() }),
-            ("audit-record-4-issued", Record { actor: client, ..with_issued.clone() }),
-            ("audit-record-4", with_client),
-            ("audit-record-3", with_issued),
-            ("audit-record-2", record),
-        ] {
-            let bytes = golden(name);
-            assert_eq!(Record::decode(7, &bytes), Some(record), "{name}");
-            for cut in 0..bytes.len() {
-                assert_eq!(Record::decode(7, &bytes[..cut]), None, "{name}, cut at {cut}");
-            }
+        let with_versions = Record { actor: by_sudo, versions: vec![3, 1], ..newest };
+        assert_golden("audit-record", &with_versions.encode(&[5; 32]));
+        for record in [with_versions, Record { times: 9, ..record }] {
+            let bytes = record.encode(&[5; 32]);
+            assert_eq!(Record::previous(&bytes), Some(&[5; 32]));
+            assert_eq!(Record::decode(7, &bytes), Some(record));
+            assert!((0..bytes.len()).all(|cut| Record::decode(7, &bytes[..cut]).is_none()));
         }
-    }
-
-    #[test]
-    fn a_record_without_a_node_still_reads() {
-        let record = Record::decode(7, &golden("audit-record")).unwrap();
-        assert_eq!((record.actor.uid, record.actor.node, record.index), (1000, None, 42));
     }
 }

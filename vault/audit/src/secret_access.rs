@@ -61,7 +61,7 @@ pub struct Opened {
 pub struct What {
     /// `ObjectId::LEAST` for several of a service.
     pub task: TaskId,
-    /// `None` if an older manager did not say.
+    /// `None` if the manager's message lacked it.
     pub service: Option<ServiceId>,
     /// The secret's or config's ID.
     pub object: String,

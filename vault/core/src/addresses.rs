@@ -26,8 +26,8 @@ pub struct Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Direct,
-    /// Another manager handed it on. It tells where it came from, unless its version does not know how to.
-    HandedOn(Option<IpAddr>),
+    /// Another manager forwarded it from this address.
+    HandedOn(IpAddr),
 }
 
 /// Addresses of nodes.
@@ -67,7 +67,7 @@ impl KnownAddresses {
         let peer = peer.to_canonical();
         match route {
             Route::Direct => Origin { address: peer, rank: self.rank(peer) },
-            Route::HandedOn(Some(told)) if self.managers.contains(&peer) => {
+            Route::HandedOn(told) if self.managers.contains(&peer) => {
                 let address = told.to_canonical();
                 Origin { address, rank: self.rank(address) }
             }
@@ -122,7 +122,7 @@ mod tests {
         use Rank::{Manager, Node, Stranger};
         use Route::{Direct, HandedOn};
         let known = known();
-        let told = |n| HandedOn(Some(address(n)));
+        let told = |n| HandedOn(address(n));
         for (peer, route, expected) in [
             (1, Direct, (1, Manager)),
             (2, Direct, (2, Manager)),
@@ -131,12 +131,9 @@ mod tests {
             (1, told(3), (3, Node)),
             (1, told(2), (2, Manager)),
             (1, told(9), (9, Stranger)),
-            // An older manager tells nothing: what it hands on takes no place of managers.
-            (1, HandedOn(None), (1, Stranger)),
             // Whoever is no manager wins nothing by what it tells.
             (9, told(1), (9, Stranger)),
             (3, told(1), (3, Stranger)),
-            (9, HandedOn(None), (9, Stranger)),
         ] {
             let origin = known.origin(address(peer), route);
             assert_eq!(origin, Origin { address: address(expected.0), rank: expected.1 }, "{peer}");

@@ -23,7 +23,7 @@ pub struct ValueKey {
 pub struct Assignment {
     /// What the task is. `None` once it has ended, or if nobody knows any more.
     pub spec: Option<Arc<TaskSpec>>,
-    /// `None` if an older manager did not say.
+    /// `None` if the manager's message lacked it.
     pub facts: Option<Arc<Facts>>,
     pub desired: TaskState,
     /// How far it came, as far as its node said.

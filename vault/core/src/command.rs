@@ -29,7 +29,7 @@ use crate::service::ServiceSpec;
 use crate::settings::SettingsChange;
 use crate::task::{Held, TaskState, TaskStatus};
 use crate::time::Timestamp;
-use crate::token::{NewToken, Redeem};
+use crate::token::NewToken;
 use crate::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
 use crate::volume::VolumeReport;
 use crate::{audit, backups};
@@ -156,7 +156,6 @@ pub enum Action {
     RotateToken(Role, Sealed),
     /// A join token beside the standing ones.
     CreateToken(NewToken),
-    RedeemTicket(Redeem),
     /// It lets nobody in from now on.
     RevokeToken(TokenId),
     /// Sets a pending unlock key unless autolock is already on; `None` turns autolock off.
@@ -230,7 +229,6 @@ impl Action {
             | Self::RemoveNode(id, _) => vec![id.object()],
             Self::UpdateNode(update) => vec![update.id.object()],
             Self::CreateToken(new) => vec![new.id.object()],
-            Self::RedeemTicket(redeem) => vec![redeem.service.object()],
             Self::RevokeToken(id) => vec![id.object()],
             // Only a kill has a caller.
             Self::ChangeTasks(changes) => changes.iter().filter_map(TaskChange::killed).collect(),
@@ -374,7 +372,7 @@ pub struct ManagerPlace {
     pub engine_version: String,
     /// The feature level that it knows.
     pub level: Level,
-    /// Not said to a cluster that would not know what to do with it.
+    /// `None` while the manager joins.
     pub machine: Option<Machine>,
 }
 

@@ -91,7 +91,6 @@ impl State {
                 relabelled(update.labels.as_ref(), node.map(|node| &node.labels))
             }
             Action::CreateService(_, spec) => self.growth_of(None, spec),
-            Action::RedeemTicket(redeem) => self.growth_of(None, &redeem.spec),
             // What the service was before is kept.
             Action::UpdateService(update) => self.growth_of(Some(update.id), &update.spec),
             Action::RollbackService(id, _) => {
@@ -100,10 +99,8 @@ impl State {
                 let growth = back.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
                 Growth { memory_bytes: 0, ..growth }
             }
-            Action::CreateToken(new) => {
-                sum(&mut new.purpose.grants().iter().map(|grant| grant.memory_bytes()))
-            }
-            Action::CreateCluster(_)
+            Action::CreateToken(_)
+            | Action::CreateCluster(_)
             | Action::Remove(..)
             | Action::Activate(..)
             | Action::Rollback(..)
@@ -299,12 +296,10 @@ mod tests {
     use super::*;
     use crate::access::Caller;
     use crate::command::{NodeUpdate, UpdateObject, UpdateService};
-    use crate::id::{NodeId, ObjectId, TokenId};
+    use crate::id::{NodeId, ObjectId};
     use crate::name::ServiceName;
-    use crate::node::Role;
     use crate::service::tests::{grant, granting, spec};
     use crate::state::tests::{at, cluster, create_secret};
-    use crate::token::{NewToken, Purpose, TokenDigest};
     use crate::versioned::Class;
 
     const LONG: u64 = 10_000;
@@ -318,30 +313,20 @@ mod tests {
         ServiceId::from_entropy([8; 17])
     }
 
-    /// Changes that bring so many bytes of labels, or as many of what tickets grant.
-    fn changes(bytes: u64) -> [Action; 5] {
+    /// Changes that bring so many bytes of labels.
+    fn changes(bytes: u64) -> [Action; 4] {
         let labels = || Some(labels(bytes));
         let web = || Box::new(ServiceSpec { labels: labels().unwrap(), ..spec("web") });
         let (id, node) = (ObjectId::from_entropy([5; 17]), NodeId::from_entropy([2; 17]));
         let object = UpdateObject { id, expected: None, labels: labels(), limit: None };
         let (expected, role, availability) = (None, None, None);
         let node = NodeUpdate { id: node, expected, role, availability, labels: labels() };
-        let grants = (0..bytes / 100).map(|n| grant(id, "a", &format!("x{n}"))).collect();
-        let ticket = NewToken {
-            id: TokenId::from_entropy([7; 17]),
-            role: Role::Worker,
-            digest: TokenDigest([2; 32]),
-            ttl_secs: None,
-            uses_max: None,
-            purpose: Purpose::Ticket { node: node.id, grants },
-        };
         let update = UpdateService { id: service(), expected: None, spec: web() };
         [
             Action::Update(Class::Secret, object),
             Action::UpdateNode(node),
             Action::CreateService(service(), web()),
             Action::UpdateService(update),
-            Action::CreateToken(ticket),
         ]
     }
 

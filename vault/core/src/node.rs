@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use coffer_pki::rotation::{Ack, Generation};
 
-use crate::feature::{self, Level};
+use crate::feature::Level;
 use crate::id::{NodeId, TokenId};
 pub use crate::key_pin::KeyPin;
 use crate::labels::{Labels, LabelsError};
@@ -87,18 +87,6 @@ pub struct Machine {
     pub is_rootless: bool,
 }
 
-impl Machine {
-    /// What managers of a cluster at this level understand of it.
-    #[must_use]
-    pub fn at_level(mut self, level: Level) -> Self {
-        if level < feature::SILENT_ENGINES {
-            self.engine_silent_since = None;
-        }
-        self.is_rootless &= level >= feature::RIGHTS;
-        self
-    }
-}
-
 /// What a node says of itself that tasks can be placed by, as an operator confirmed it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Confirmed {
@@ -163,13 +151,6 @@ impl Described {
 /// none.
 pub fn is_one_word(text: &str) -> bool {
     (1..=HOST_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-impl Node {
-    /// Whether its daemon can do what came with a level. A Docker Engine is told of it in its own words.
-    pub fn knows(&self, level: Level) -> bool {
-        self.engine.is_some() || self.level >= level
-    }
 }
 
 /// A stock Docker Engine, and no node of ours: a worker for good.

@@ -17,10 +17,10 @@ pub struct PendingActions {
 
 impl PendingActions {
     /// What follows when whoever knew keys and tokens is a manager no more.
-    pub(crate) fn after_loss(&mut self, index: u64, next_rotation: Option<u64>) {
+    pub(crate) fn after_loss(&mut self, index: u64, next_rotation: u64) {
         self.key_after_loss = Some(index);
         self.manager_token = Some(index);
-        self.root_rotation = next_rotation.or(self.root_rotation);
+        self.root_rotation = Some(next_rotation);
     }
 
     /// A rotation put another root in use.
@@ -63,13 +63,13 @@ mod tests {
     #[test]
     fn an_action_stays_until_what_was_made_for_it_comes() {
         let mut actions = PendingActions::default();
-        actions.after_loss(5, Some(1));
+        actions.after_loss(5, 1);
         assert!(!actions.is_token_due(), "the lost manager still opens what is sealed");
         actions.token_changed();
         assert_eq!(actions.manager_token, Some(5), "under a key that it has");
         // Another one goes while the key is made.
         let made_for = actions.due_keys(false);
-        actions.after_loss(7, Some(2));
+        actions.after_loss(7, 2);
         actions.key_changed(&made_for);
         assert_eq!(actions.key_after_loss, Some(7));
         actions.key_changed(&actions.due_keys(false));
@@ -85,7 +85,7 @@ mod tests {
     fn a_key_for_locked_disks_is_made_once_they_are() {
         let mut actions = PendingActions { key_after_lock: Some(4), ..PendingActions::default() };
         assert!(actions.due_keys(false).is_empty());
-        actions.after_loss(5, None);
+        actions.after_loss(5, 1);
         actions.key_changed(&actions.due_keys(false));
         assert_eq!(actions.due_keys(true), [4]);
         actions.key_changed(&[4]);

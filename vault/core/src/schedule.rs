@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::command::{NewTask, TaskChange};
-use crate::feature;
 use crate::id::{NodeId, TaskId};
 use crate::limits::TASK_CHANGES_MAX;
 use crate::node::{Availability, Node, NodeStatus};
@@ -44,7 +43,7 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
     let takes = |node: &&Arc<Node>| {
         let (status, availability) = (node.status, node.availability);
         let is_open = (status, availability) == (NodeStatus::Ready, Availability::Active);
-        is_open && runs_tasks(node, state.level())
+        is_open && runs_tasks(node)
     };
     let mut planner = Planner {
         state,
@@ -205,7 +204,7 @@ impl<'a> Planner<'a> {
 
     fn standing(&self, service: &Service, node: NodeId) -> Standing {
         let node = self.state.node(node).map(Arc::as_ref);
-        standing(node, Some(&service.spec), (self.now, self.state.level()))
+        standing(node, Some(&service.spec), self.now)
     }
 
     fn slot(
@@ -250,8 +249,6 @@ impl<'a> Planner<'a> {
         for task in slot.live() {
             match self.standing(service, task.node) {
                 Standing::Gone => self.push(TaskChange::Orphan(task.id)),
-                // Until every manager knows how, nothing takes its place.
-                Standing::Lost if self.state.level() < feature::SERVICES => is_ending = true,
                 // Should it be heard of again, it ends what runs there.
                 Standing::Lost => self.desire(task, TaskState::Shutdown),
                 Standing::Releases => {
@@ -285,9 +282,6 @@ impl<'a> Planner<'a> {
 
     /// Puts the next task into a slot, as soon as the last one's end allows it. Says whether it did.
     fn fill(&mut self, service: &Service, slot: &Slot<'_>, own: &mut Load) -> bool {
-        if service.spec.is_once() && !slot.tasks.is_empty() {
-            return false;
-        }
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
         let row = Row::of(&slot.tasks);
         let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &row));
@@ -356,8 +350,7 @@ impl<'a> Planner<'a> {
     /// Stops a task and, once nothing of it runs, forgets it.
     fn discard(&mut self, task: &Task) {
         let node = self.state.node(task.node).map(Arc::as_ref);
-        let moment = (self.now, self.state.level());
-        let is_gone = || standing(node, None, moment) == Standing::Gone;
+        let is_gone = || standing(node, None, self.now) == Standing::Gone;
         if task.status.state.has_ended() {
             self.push(TaskChange::Forget(task.id));
         } else if is_gone() {
@@ -382,9 +375,9 @@ impl<'a> Planner<'a> {
     }
 
     /// Past the bound, changes wait: the command that this plan becomes changes the state, and the
-    /// scheduler looks again. So do those that not every manager knows yet.
+    /// scheduler looks again.
     fn push(&mut self, change: TaskChange) {
-        if !self.is_full() && feature::of_change(&change) <= self.state.level() {
+        if !self.is_full() {
             self.plan.changes.push(change);
         }
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::access::{Names, SubjectName};
-use crate::feature::{COMMAND_LIMITS, HEALTH, IMAGES, Level, SUBDIRECTORIES, VARIABLES};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
@@ -155,9 +154,6 @@ pub enum SpecError {
     Variable(#[from] VariableError),
 }
 
-/// On a service that a ticket made: the node that may ask how it ended.
-pub const TICKET_LABEL: &str = "coffer.ticket";
-
 impl ServiceSpec {
     /// One task, and Swarm's own rules for everything else.
     pub fn of(name: ServiceName, task: TaskSpec) -> Self {
@@ -236,22 +232,14 @@ impl ServiceSpec {
         bytes.saturating_add(self.labels.memory_bytes()).saturating_add(self.task.memory_bytes())
     }
 
-    /// Whether a node can run its tasks: by the service's rules, and by what its daemon knows and has.
+    /// Whether a node can run its tasks: by the service's rules, and by what its daemon has.
     pub fn admits(&self, node: &Node) -> bool {
-        self.placement.admits(node)
-            && self.trusts(node)
-            && node.knows(self.task.level())
-            && self.has_runner_on(node)
+        self.placement.admits(node) && self.trusts(node) && self.has_runner_on(node)
     }
 
     /// Whether a node may have its secrets: not one that fits by its own word alone.
     pub fn trusts(&self, node: &Node) -> bool {
         !self.task.reads_secrets() || self.placement.is_confirmed_of(node)
-    }
-
-    /// Whether its one task never has a successor, however it ended: somebody waits for the end of just that one.
-    pub fn is_once(&self) -> bool {
-        self.labels.as_map().contains_key(TICKET_LABEL)
     }
 
     /// Commands run on every node of ours, images where there is an engine for them. A stock engine has files in
@@ -291,29 +279,6 @@ impl ServiceSpec {
 }
 
 impl TaskSpec {
-    /// What a node must know to run such tasks. A newer part that it did not know would be passed over.
-    pub fn level(&self) -> Level {
-        if self.has_paths() {
-            return SUBDIRECTORIES;
-        }
-        let is_template = |text: &str| text.contains("{{");
-        if let Some(image) = &self.image {
-            let later =
-                ContainerOptions::LATER.iter().filter(|(is_asked, _)| is_asked(&image.options));
-            return later.map(|(_, since)| *since).fold(IMAGES, Level::max);
-        }
-        if self.limits != Limits::default() {
-            return COMMAND_LIMITS;
-        }
-        if self.has_secret_variables() {
-            return VARIABLES;
-        }
-        let is_newer = self.health.is_some()
-            || self.delivery != Delivery::default()
-            || self.hostname.as_ref().is_some_and(|name| is_template(name.as_str()));
-        if is_newer { HEALTH } else { Level::FIRST }
-    }
-
     /// The networks with a name that its containers join.
     pub fn networks(&self) -> &[Attachment] {
         self.image.as_ref().map_or(&[], |image| &image.options.networks)

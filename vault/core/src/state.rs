@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::access::Policy;
-use crate::access::SubjectName;
+use crate::access::{Policy, SubjectName};
 use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
 use crate::command::{
@@ -16,7 +15,6 @@ use crate::command::{
 };
 use crate::driver::Driver;
 use crate::event::{Change, Event, EventAction};
-use crate::feature::{BOUNDED_ANSWERS, Level, PEOPLE, RIGHTS, SERVICES};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
 use crate::node::Node;
@@ -218,9 +216,7 @@ impl State {
         let is_answer =
             !matches!(&outcome, Outcome::Refused(refusal) if refusal.is_sealed_too_late());
         if let Some(id) = command.request.filter(|_| is_answer) {
-            let is_bounded = self.level() >= BOUNDED_ANSWERS;
-            let named_max = if is_bounded { REQUEST_OBJECTS_KEPT } else { usize::MAX };
-            self.requests.remember(id, outcome.clone(), named_max);
+            self.requests.remember(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
         for event in &mut stamp.events {
             event.is_by_root = is_by_root;
@@ -283,7 +279,6 @@ impl State {
             Action::ReportNodes(reports) => Ok(self.report_nodes(stamp, reports)),
             Action::RotateToken(role, sealed) => self.rotate_token(stamp, role, sealed),
             Action::CreateToken(new) => self.create_token(stamp, new),
-            Action::RedeemTicket(redeem) => self.redeem(stamp, redeem),
             Action::RevokeToken(id) => self.revoke_token(stamp, id),
             Action::SetAutolock(key) => self.set_autolock(stamp, key),
             Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
@@ -369,15 +364,9 @@ impl State {
         };
         let mut meta = cluster.meta;
         (meta.version_index, meta.updated_at) = (stamp.index, stamp.at);
-        let (id, before) = (cluster.id.object(), cluster.level);
+        let id = cluster.id.object();
         let raised = Cluster { meta, level, level_version, ..Cluster::clone(cluster) };
         self.cluster = Some(Arc::new(raised));
-        if before < RIGHTS && level >= RIGHTS {
-            self.forget_who_runs_as_root(stamp);
-        }
-        if before == Level::FIRST && level >= PEOPLE {
-            self.unbind_tls_ca();
-        }
         // Nodes may be able to do more from now on.
         self.workload_index = stamp.index;
         stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
@@ -479,8 +468,7 @@ impl State {
             after.seen = before.seen.max(seen.min(stamp.index));
         }
         let has_moved = before.status.state < status.state;
-        // The first version did not keep it, and holds the same as long as it takes part.
-        if status.state == TaskState::Running && has_moved && self.level() >= SERVICES {
+        if status.state == TaskState::Running && has_moved {
             after.started = Some(stamp.at);
         }
         if has_moved {

@@ -1,11 +1,9 @@
-//! Join tokens beside the two standing ones: kept as a digest, with an end, a number of uses, or both. And one-time
-//! tickets: this version makes none, but applies those of old logs and of older managers as they do.
+//! Join tokens beside the two standing ones: kept as a digest, with an end, a number of uses, or both.
 
 use std::fmt;
 
-use crate::id::{NodeId, ServiceId, TokenId};
+use crate::id::{NodeId, TokenId};
 use crate::node::Role;
-use crate::service::{Grant, ServiceSpec};
 use crate::time::Timestamp;
 
 /// Bytes of the digest that a token's secret is known by.
@@ -14,41 +12,6 @@ pub const TOKEN_DIGEST_BYTES: usize = 32;
 /// The digest of a token's secret. The secret has 128 random bits, so nobody finds it by trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenDigest(pub [u8; TOKEN_DIGEST_BYTES]);
-
-/// What a token is good for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// Lets nodes in: somebody new, or whoever shows it is this node again.
-    Join { returning: Option<NodeId> },
-    /// Lets this node run a command that may read these. It lets nobody in.
-    Ticket { node: NodeId, grants: Vec<Grant> },
-}
-
-impl Purpose {
-    /// The node that it is for, if it is for one alone.
-    pub fn node(&self) -> Option<NodeId> {
-        match self {
-            Self::Join { returning } => *returning,
-            Self::Ticket { node, .. } => Some(*node),
-        }
-    }
-
-    /// Of a ticket for any node: what its command may read.
-    pub(crate) fn grants(&self) -> &[Grant] {
-        match self {
-            Self::Join { .. } => &[],
-            Self::Ticket { grants, .. } => grants,
-        }
-    }
-
-    /// What a command of this node may read by it. Somebody else's ticket is none.
-    pub(crate) fn granted_to(&self, asking: NodeId) -> Option<&[Grant]> {
-        match self {
-            Self::Ticket { node, grants } if *node == asking => Some(grants),
-            Self::Ticket { .. } | Self::Join { .. } => None,
-        }
-    }
-}
 
 /// What somebody wants of a new token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +23,8 @@ pub struct NewToken {
     pub ttl_secs: Option<u64>,
     /// Nodes that it lets in; without it, any number.
     pub uses_max: Option<u32>,
-    pub purpose: Purpose,
+    /// The node that comes back with it; `None` for new nodes.
+    pub returning: Option<NodeId>,
 }
 
 /// A token, as the cluster keeps it.
@@ -76,17 +40,8 @@ pub struct Token {
     /// When it let the last one in.
     pub used_at: Option<Timestamp>,
     pub revoked_at: Option<Timestamp>,
-    pub purpose: Purpose,
-}
-
-/// A ticket is shown: its node runs a command by it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Redeem {
-    pub digest: TokenDigest,
-    pub node: NodeId,
-    pub service: ServiceId,
-    /// All but what its task may read, which the ticket says.
-    pub spec: Box<ServiceSpec>,
+    /// The node that comes back with it; `None` for new nodes.
+    pub returning: Option<NodeId>,
 }
 
 /// Whether a token lets anybody in.
@@ -116,14 +71,6 @@ impl fmt::Display for Standing {
 }
 
 impl Token {
-    /// Whom it lets in, if anybody: as what, and as which node if not as somebody new.
-    pub fn admits(&self) -> Option<(Role, Option<NodeId>)> {
-        match self.purpose {
-            Purpose::Join { returning } => Some((self.role, returning)),
-            Purpose::Ticket { .. } => None,
-        }
-    }
-
     /// How it stands by the cluster's time. It does not hold in its last moment any more.
     pub fn standing(&self, now: Timestamp) -> Standing {
         if self.revoked_at.is_some() {
@@ -165,7 +112,7 @@ mod tests {
             uses: 1,
             used_at: Some(at(50)),
             revoked_at: None,
-            purpose: Purpose::Join { returning: None },
+            returning: None,
         };
         let endless = Token { ends_at: None, uses_max: None, uses: u32::MAX, ..good.clone() };
         let used = Token { uses: 2, ..good.clone() };

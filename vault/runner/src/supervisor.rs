@@ -23,11 +23,11 @@ use tokio::signal::unix::{Signal as Heard, SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::channel::{self, Wait};
-use messages::{Form, Word, hear, say};
+use messages::{Word, hear, say};
 use pulse::Pulse;
 
-/// The first argument of the command line, and what it was before: units name it.
-pub const NAMES: [&str; 2] = ["supervisor", "holder"];
+/// The first argument of its command line.
+pub const NAME: &str = "supervisor";
 /// What the file system of secrets is kept as. Its last descriptor frees every reader.
 pub const FILES: &str = "files";
 /// Readers wait so long for a daemon; then they get an error, and the tasks end.
@@ -138,9 +138,9 @@ impl Supervisor {
                 let word = Word::Keep { key, note: entry.note.clone() };
                 let files: Vec<_> = entry.files.iter().map(AsFd::as_fd).collect();
                 // A daemon that died meanwhile is waited for elsewhere.
-                say(socket.as_fd(), (&word, Form::default()), &files, Wait::Yes).ok();
+                say(socket.as_fd(), &word, &files, Wait::Yes).ok();
             }
-            say(socket.as_fd(), (&Word::All, Form::default()), &[], Wait::Yes).ok();
+            say(socket.as_fd(), &Word::All, &[], Wait::Yes).ok();
         };
         std::thread::Builder::new().name("hand-over".to_owned()).spawn(telling)?;
         Ok(())

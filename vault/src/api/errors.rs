@@ -132,7 +132,7 @@ fn of_join(error: &JoinError) -> Status {
             Code::InvalidArgument
         }
         JoinError::Dial { .. } | JoinError::Broken(_) => Code::Unavailable,
-        JoinError::Clock { .. } | JoinError::OldManager => Code::FailedPrecondition,
+        JoinError::Clock { .. } => Code::FailedPrecondition,
         JoinError::Certificate(_)
         | JoinError::Answer(_)
         | JoinError::Request(_)

@@ -37,8 +37,8 @@ use coffer_storage::{home, managers, rollovers};
 use coffer_tls::{Tls, TlsError, dial_once, dial_shown};
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use zeroize::Zeroizing;
 
 /// A worker has no number in Raft; managers' begin with 1.
@@ -87,10 +87,6 @@ pub enum JoinError {
     Certificate(#[from] IdentityError),
     #[error("the answer of the manager does not read: {0}")]
     Answer(&'static str),
-    #[error(
-        "the manager there runs an older cofferd: upgrade it first, or join at one that is newer"
-    )]
-    OldManager,
     #[error(transparent)]
     Request(#[from] MakeError),
     #[error(transparent)]
@@ -283,11 +279,7 @@ async fn take_part(
 
 /// Whom this node believes from now on, by the word of the manager that let it in.
 async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError> {
-    match client::peers::list(channel).await {
-        Ok((_, managers)) => Ok(managers),
-        Err(status) if status.code() == Code::Unimplemented => Err(JoinError::OldManager),
-        Err(status) => Err(status.into()),
-    }
+    Ok(client::peers::list(channel).await?.1)
 }
 
 /// The first contact, and a certificate by it. Until it has one, a busy manager may drop this node for others; whoever comes again with

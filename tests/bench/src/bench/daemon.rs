@@ -239,13 +239,11 @@ fn start_as(program: &Path, home: &Path, number: u16, is_held: bool) -> io::Resu
 fn command(program: &Path, home: &Path, number: u16, is_held: bool) -> Command {
     let addr = node_addr(number);
     let mut command = Command::new(program);
-    // Its former name, which earlier versions know, too.
-    command.args(is_held.then_some("holder"));
+    command.args(is_held.then_some("supervisor"));
     command.arg("--state-dir").arg(home.join("state"));
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr, "--log-level", "warn"]);
     command.args(["--memory-budget", "16000000000"]);
-    // By the environment, which earlier versions pass over.
     command.env("COFFERD_AUDIT_MAX_BYTES", AUDIT_MAX_BYTES.to_string());
     command.stdin(Stdio::null()).stdout(Stdio::null());
     command

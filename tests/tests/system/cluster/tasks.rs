@@ -129,11 +129,8 @@ fn a_template_is_filled_in_where_its_task_runs() {
     let (manager, daemon) = (first.start_cluster(), worker.start());
     let own = work(worker, first);
     first.secret("pw", b"one");
-    wait_until("the cluster's level has risen", || {
-        let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-        let made = first.coffer_reading(&create, b"{{secret \"pw\"}} at {{.Node.ID}}");
-        made.code == Some(0) || !made.stderr.contains("feature level")
-    });
+    let create = ["config", "create", "--template-driver", "golang", "app", "-"];
+    first.coffer_reading(&create, b"{{secret \"pw\"}} at {{.Node.ID}}").said();
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let show = "while :; do cat /run/configs/app; echo; sleep 0.1; done";
     let command = ["--secret", "pw", "--config", "app", "--", "sh", "-c", show];

@@ -2,8 +2,6 @@
 
 use coffer_tests::{Node, wait_until};
 
-use crate::end_to_end::delivery::once_able;
-
 #[test]
 fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() {
     let Some(node) = Node::for_test() else { return };
@@ -26,7 +24,8 @@ fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() 
         node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"]).said()
     };
 
-    once_able(&node, &["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two");
+    node.coffer_reading(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
+        .said();
     wait_until("one of them tries it", || reading("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
     wait_until("all have it", || reading("two") == 3);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use coffer_tests::processes::first_with_argument;
-use coffer_tests::{Node, Run, wait_for, wait_until};
+use coffer_tests::{Node, wait_for, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
@@ -18,18 +18,6 @@ fn node() -> Option<Node> {
     Some(node)
 }
 
-/// Runs a command that may come before the cluster's level has risen.
-pub(crate) fn once_able(node: &Node, args: &[&str], input: &[u8]) -> String {
-    let mut run: Option<Run> = None;
-    wait_until("the cluster's level has risen", || {
-        let now = node.coffer_reading(args, input);
-        let is_early = now.stderr.contains("feature level");
-        run = Some(now);
-        !is_early
-    });
-    run.unwrap().said()
-}
-
 const READER: &str = "while :; do now=$(cat /run/secrets/pw) || echo failed; \
      [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.05; done";
 
@@ -38,7 +26,8 @@ fn reading(node: &Node, name: &str, isolation: &str) -> u32 {
     let marker = format!("{name}-of-{}", node.scratch().name());
     let script = format!("{READER} # {marker}");
     let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
-    once_able(node, &[&create[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"");
+    node.coffer_reading(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"")
+        .said();
     wait_for("the task", || first_with_argument(&marker)).pid
 }
 
@@ -116,7 +105,7 @@ fn a_task_runs_once_it_is_well_and_is_replaced_once_it_is_not() {
     let create = |name: &'static str, test: &'static str, command: &'static str| {
         let create = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
         let args = [&create[..], &check, &[test, "--", "sh", "-c", command]].concat();
-        once_able(&node, &args, b"");
+        node.coffer_reading(&args, b"").said();
     };
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");
     create("never", "false", "sleep 1000");

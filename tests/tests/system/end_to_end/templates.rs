@@ -3,8 +3,6 @@
 use coffer_tests::Node;
 use serde_json::Value;
 
-use crate::end_to_end::delivery::once_able;
-
 #[test]
 fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
     let Some(node) = Node::for_test() else { return };
@@ -12,7 +10,7 @@ fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
     node.secret("pw", b"one");
     let url = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
     let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-    once_able(&node, &create, url);
+    node.coffer_reading(&create, url).said();
     let shown: Value =
         serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).said()).unwrap();
     assert_eq!(shown[0]["Spec"]["Templating"]["Name"], "golang");

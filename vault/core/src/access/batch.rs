@@ -15,7 +15,7 @@ use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
 use crate::time::Timestamp;
 
 impl Policy {
-    /// The entry of the log that last changed rights or logins; 0 if none did since feature level 12. Sessions and open
+    /// The entry of the log that last changed rights or logins; 0 if none did. Sessions and open
     /// requests do not count.
     pub fn index(&self) -> u64 {
         self.index

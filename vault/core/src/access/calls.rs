@@ -228,23 +228,6 @@ calls! {
     PolicyReach = 348, "/coffer.v1.Policy/Reach", Who::Right(See, Access);
 }
 
-/// Calls of older versions, which nobody answers any more. Their numbers stand in old audit records.
-const RETIRED: &[(u16, &str)] = &[
-    (50, "/coffer.v1.Tickets/CreateTicket"),
-    (51, "/coffer.v1.Tickets/Run"),
-    (92, "/coffer.v1.Audit/Opens"),
-    (250, "/coffer.v1.Errands/Redeem"),
-    (251, "/coffer.v1.Errands/Finish"),
-];
-
-impl Call {
-    /// The path of the call with this number in the audit, also if only older versions had it.
-    pub fn path_of_number(number: u16) -> Option<&'static str> {
-        let retired = || RETIRED.iter().find(|(known, _)| *known == number).map(|(_, path)| *path);
-        Self::from_number(number).map(Self::path).or_else(retired)
-    }
-}
-
 impl Who {
     /// The right that it asks of people, if it is one.
     pub fn right(self) -> Option<(Verb, Kind)> {
@@ -288,14 +271,6 @@ mod tests {
             assert_eq!(Call::from_number(*number), Some(*call));
             assert_eq!(Call::from_path(path), Some(*call));
             assert_eq!((call.number(), call.path()), (*number, *path));
-        }
-    }
-
-    #[test]
-    fn a_retired_call_keeps_its_number_and_its_name_and_is_not_answered() {
-        for (number, path) in RETIRED {
-            assert_eq!((Call::from_number(*number), Call::from_path(path)), (None, None));
-            assert_eq!(Call::path_of_number(*number), Some(*path));
         }
     }
 

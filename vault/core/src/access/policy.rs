@@ -48,15 +48,14 @@ pub struct Policy {
     pub(super) programs: ProgramSessions,
 }
 
-/// What holds in a cluster of before there were rights: both built-in groups may do what they always could.
+/// The policy of a new cluster: the socket's group may develop and operate. Clients of `--tls-ca`
+/// have no rights until they are granted some.
 impl Default for Policy {
     fn default() -> Self {
         let mut policy = Self::empty();
-        for subject in SubjectName::built_in() {
-            for role in [Role::Developer, Role::Operator] {
-                let subject = subject.clone();
-                policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
-            }
+        for role in [Role::Developer, Role::Operator] {
+            let subject = SubjectName::parse(super::SOCKET_GROUP).expect("it is built in");
+            policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
         }
         policy
     }

@@ -54,10 +54,9 @@ impl JobProgress {
             let node = job.spec.is_global().then_some(task.node);
             slots.entry((task.slot, node)).or_default().push(task);
         }
-        let moment = (state.clock(), state.level());
-        let takes = |id| {
-            standing(state.node(id).map(Arc::as_ref), Some(&job.spec), moment) == Standing::Takes
-        };
+        let now = state.clock();
+        let takes =
+            |id| standing(state.node(id).map(Arc::as_ref), Some(&job.spec), now) == Standing::Takes;
         let mut progress = Self { wanted: wanted_tasks(state, job), ..Self::default() };
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));

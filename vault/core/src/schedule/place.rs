@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::rejected::{Rejecting, Row};
 use super::room::{Lack, Taken, asks};
-use crate::feature::{IMAGES, Level, WORKERS_RUN_TASKS};
 use crate::id::NodeId;
 use crate::limits::NODE_LOST_SECS;
 use crate::node::{Availability, Node, NodeStatus, Role};
@@ -13,14 +12,9 @@ use crate::service::{Order, Service, ServiceSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// Whether a node runs tasks at all, by its record and the cluster's level.
-pub fn runs_tasks(node: &Node, level: Level) -> bool {
-    match node.role {
-        // A Docker Engine always could; managers learned to tell it.
-        _ if node.engine.is_some() => node.role == Role::Worker && level >= IMAGES,
-        Role::Manager => true,
-        Role::Worker => level.min(node.level) >= WORKERS_RUN_TASKS,
-    }
+/// Returns whether a node runs tasks at all. A Docker Engine does so only as a worker.
+pub fn runs_tasks(node: &Node) -> bool {
+    node.engine.is_none() || node.role == Role::Worker
 }
 
 /// What a node is to the tasks of one service.
@@ -44,7 +38,7 @@ pub(super) enum Standing {
 pub(super) fn standing(
     node: Option<&Node>,
     service: Option<&ServiceSpec>,
-    (now, level): (Timestamp, Level),
+    now: Timestamp,
 ) -> Standing {
     let Some(node) = node else { return Standing::Gone };
     match (node.status, node.availability) {
@@ -55,7 +49,7 @@ pub(super) fn standing(
             if is_given_up { Standing::Gone } else { Standing::Lost }
         }
         // It speaks, and has none.
-        (NodeStatus::Ready, _) if !runs_tasks(node, level) => Standing::Gone,
+        (NodeStatus::Ready, _) if !runs_tasks(node) => Standing::Gone,
         (NodeStatus::Ready, Availability::Drain) => Standing::Releases,
         (NodeStatus::Ready, _) if service.is_some_and(|spec| !spec.admits(node)) => {
             Standing::Misfits
@@ -70,8 +64,8 @@ pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
     if !service.spec.is_global() {
         return service.spec.replicas;
     }
-    let (spec, moment) = (Some(&service.spec), (state.clock(), state.level()));
-    let takes = |node: &&Arc<Node>| standing(Some(node), spec, moment) == Standing::Takes;
+    let (spec, now) = (Some(&service.spec), state.clock());
+    let takes = |node: &&Arc<Node>| standing(Some(node), spec, now) == Standing::Takes;
     u64::try_from(state.nodes().filter(takes).count()).unwrap_or(u64::MAX)
 }
 
@@ -121,7 +115,7 @@ impl Obstacle {
 
 /// Why no node takes another task of a service; `None` if one does, or if it has all of them.
 pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
-    let (spec, moment) = (Some(&service.spec), (state.clock(), state.level()));
+    let (spec, now) = (Some(&service.spec), state.clock());
     let taken = if asks(&service.spec.task) { Taken::of(state) } else { Taken::default() };
     let tasks = state.tasks().of_service(service.id);
     let own = Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
@@ -130,7 +124,7 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
     let mut unconfirmed = None;
     for node in state.nodes() {
         let is_full = own.is_full(node.id, service.spec.placement.max_per_node);
-        let why = match standing(Some(node), spec, moment) {
+        let why = match standing(Some(node), spec, now) {
             Standing::Takes if is_full => Obstacle::Full,
             Standing::Takes => match taken.lack(node, &service.spec.task) {
                 None if service.spec.is_global() => {
@@ -248,7 +242,6 @@ pub(super) fn choose(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feature::SERVICES;
     use crate::node::Engine;
     use crate::state::tests::cluster;
 
@@ -258,33 +251,20 @@ mod tests {
 
     fn standing_at(node: &Node, secs: u64) -> Standing {
         let now = Timestamp::from_nanos(secs * 1_000_000_000);
-        standing(Some(node), None, (now, WORKERS_RUN_TASKS))
+        standing(Some(node), None, now)
     }
 
     #[test]
-    fn nodes_that_run_our_daemon_run_tasks_workers_if_everybody_knows_how() {
+    fn every_node_runs_tasks_except_an_engine_that_is_a_manager() {
         let engine = Some(Engine::default());
-        let (early, able) = (SERVICES, WORKERS_RUN_TASKS);
-        for (role, engine, level, expected) in [
-            (Role::Manager, None, early, true),
-            (Role::Worker, None, early, false),
-            (Role::Worker, None, able, true),
-            (Role::Manager, engine.clone(), able, false),
-            (Role::Worker, engine, able, false),
+        for (role, engine, expected) in [
+            (Role::Manager, None, Standing::Takes),
+            (Role::Worker, None, Standing::Takes),
+            (Role::Worker, engine.clone(), Standing::Takes),
+            (Role::Manager, engine, Standing::Gone),
         ] {
-            let node = Node { role, level, engine, ..node() };
-            assert_eq!(runs_tasks(&node, able), expected, "{role:?} {level}");
-            assert_eq!(runs_tasks(&node, early), expected && role == Role::Manager, "{role:?}");
-            let of_tasks = if expected { Standing::Takes } else { Standing::Gone };
-            assert_eq!(standing_at(&node, 0), of_tasks, "{role:?}");
+            assert_eq!(standing_at(&Node { role, engine, ..node() }, 0), expected, "{role:?}");
         }
-    }
-
-    #[test]
-    fn an_engine_runs_tasks_once_every_manager_can_tell_it_of_them() {
-        let engine = Node { role: Role::Worker, engine: Some(Engine::default()), ..node() };
-        assert!(runs_tasks(&engine, IMAGES) && !runs_tasks(&engine, Level(IMAGES.0 - 1)));
-        assert!(!runs_tasks(&Node { role: Role::Manager, ..engine }, IMAGES));
     }
 
     #[test]

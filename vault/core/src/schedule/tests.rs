@@ -1,19 +1,15 @@
 //! The scheduler over small states.
 
 use super::*;
-use crate::command::{
-    Action, ManagerPlace, NodeUpdate, Outcome, RaiseLevel, TaskReport, UpdateService,
-};
-use crate::feature::{IMAGES, Level};
+use crate::command::{Action, ManagerPlace, NodeUpdate, Outcome, TaskReport, UpdateService};
+use crate::feature::Level;
 use crate::id::{ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::tests::{grant, granting, image, spec, with};
-use crate::service::{
-    Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec, TICKET_LABEL,
-};
+use crate::service::{Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec};
 use crate::settings::SettingsChange;
 use crate::state::State;
 use crate::task::{ContainerStatus, TaskStatus};
@@ -50,12 +46,10 @@ impl Bench {
         Self::with(1, ServiceSpec { replicas, ..spec("web") })
     }
 
-    /// So many nodes, at the level that this program knows, and a service.
+    /// So many nodes, and a service.
     pub(super) fn with(nodes: u8, service: ServiceSpec) -> Self {
         let mut bench = Self { state: State::default(), index: 0, next_id: 100 };
         bench.apply(0, crate::state::tests::create_cluster());
-        let raise = RaiseLevel { level: Level::known(), version: String::new() };
-        bench.apply(0, Action::RaiseLevel(raise));
         let first = Node::clone(bench.state.nodes().next().unwrap());
         for n in 1..nodes {
             let (id, hostname) = (node_id(n), format!("host-{n}"));
@@ -123,21 +117,6 @@ fn every_slot_gets_one_task() {
     let mut slots: Vec<_> = bench.state.tasks().iter().map(|task| task.slot).collect();
     slots.sort_unstable();
     assert_eq!(slots, [1, 2, 3]);
-}
-
-#[test]
-fn what_a_ticket_runs_is_never_run_again() {
-    for state in [TaskState::Shutdown, TaskState::Failed, TaskState::Complete] {
-        let labels = [(TICKET_LABEL.to_owned(), "node".to_owned())].into();
-        let labels = Labels::parse(labels).unwrap();
-        let mut bench = Bench::with(1, ServiceSpec { labels, replicas: 1, ..spec("web") });
-        bench.settle(0);
-        let task = bench.live()[0];
-        bench.report(SECOND, task, TaskState::Running);
-        bench.report(2 * SECOND, task, state);
-        bench.settle(100 * SECOND);
-        assert_eq!(bench.state.tasks().iter().count(), 1, "after {state:?}");
-    }
 }
 
 #[test]
@@ -236,7 +215,7 @@ fn images_run_where_there_is_an_engine_for_them() {
     let Node { id, addr, hostname, engine_version, .. } =
         Node::clone(bench.state.nodes().next().unwrap());
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let place = ManagerPlace { addr, hostname, engine_version, level: IMAGES, machine };
+    let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
     bench.apply(0, Action::PlaceManager(id, place));
     assert_eq!(told(&bench), None);
     bench.settle(0);
@@ -254,7 +233,7 @@ fn a_port_of_a_node_is_one_tasks_alone() {
     let nodes: Vec<_> = bench.state.nodes().map(|node| Node::clone(node)).collect();
     for Node { id, addr, hostname, engine_version, .. } in nodes {
         let machine = Some(Machine { runs_images: true, ..Machine::default() });
-        let place = ManagerPlace { addr, hostname, engine_version, level: IMAGES, machine };
+        let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
         bench.apply(0, Action::PlaceManager(id, place));
     }
     bench.settle(0);

@@ -27,7 +27,7 @@ pub struct ServiceTroubles {
 /// Looks at every slot of every service.
 pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
     let mut found = ServiceTroubles::default();
-    for service in state.services().iter().filter(|service| !service.spec.is_once()) {
+    for service in state.services().iter() {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
             found.crashing.push(service.spec.name.to_string());
@@ -60,10 +60,8 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Want
     let (spec, changed) = (&service.spec, service.meta.updated_at);
     let slot = |since| WantedSlot { service, since, tasks: Vec::new() };
     let mut slots: BTreeMap<(u64, Option<NodeId>), WantedSlot<'a>> = if spec.is_global() {
-        let moment = (now, state.level());
         let nodes = state.nodes();
-        let nodes =
-            nodes.filter(|node| standing(Some(node), Some(spec), moment) == Standing::Takes);
+        let nodes = nodes.filter(|node| standing(Some(node), Some(spec), now) == Standing::Takes);
         nodes.map(|node| ((0, Some(node.id)), slot(changed.max(changed_at(node))))).collect()
     } else {
         (1..=spec.replicas).map(|number| ((number, None), slot(changed))).collect()

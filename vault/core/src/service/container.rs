@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::log_driver::LogDriver;
 use super::network::{Attachment, NetworkError};
-use crate::feature::{Level, NETWORKS_AND_LOGS};
 use crate::labels::Labels;
 use crate::limits::{
     CONTAINER_ENTRIES_MAX, MEMORY_LIMIT_BYTES_MIN, MOUNTS_BYTES_MAX, NANO_CPUS_MIN,
@@ -246,15 +245,7 @@ impl Mount {
     }
 }
 
-/// Something that came later than containers did: whether it is asked for, and since when it is known.
-type Later = (fn(&ContainerOptions) -> bool, Level);
-
 impl ContainerOptions {
-    pub(crate) const LATER: &[Later] = &[
-        (|options| options.oom_score_adj != 0, Level(8)),
-        (|options| !options.networks.is_empty() || options.has_streams(), NETWORKS_AND_LOGS),
-    ];
-
     /// Whether anything is said of its input and output.
     pub(super) fn has_streams(&self) -> bool {
         self.log != LogDriver::default() || self.has_tty || self.is_stdin_open

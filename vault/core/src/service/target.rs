@@ -41,15 +41,6 @@ impl Grant {
 }
 
 impl TaskSpec {
-    /// Whether a target says what the first versions did not take: a directory among its files, or of a command the whole path.
-    pub(super) fn has_paths(&self) -> bool {
-        let is_path = |grant: &Grant| {
-            grant.name_in_directory().is_some_and(|name| name.contains('/'))
-                || (self.image.is_none() && grant.target.is_absolute())
-        };
-        self.grants.iter().any(is_path)
-    }
-
     /// Each file has a place of its own, which its task can have.
     pub(super) fn refuse_targets(&self) -> Result<(), PlaceError> {
         let mut places: BTreeMap<String, &Grant> = BTreeMap::new();
@@ -83,9 +74,7 @@ impl TaskSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Action;
-    use crate::feature::{SUBDIRECTORIES, since};
-    use crate::id::{ObjectId, ServiceId};
+    use crate::id::ObjectId;
     use crate::service::tests::{grant, image, spec, with};
     use crate::service::{Mount, ServiceSpec, Source};
 
@@ -129,24 +118,5 @@ mod tests {
         assert!(
             spec.checked().unwrap_err().to_string().starts_with("/app is inside or above a mount")
         );
-    }
-
-    #[test]
-    fn directories_need_managers_and_nodes_that_know_of_them() {
-        for (has_image, target, is_new) in [
-            (false, "a", false),
-            (false, "a/b", true),
-            (false, "/run/secrets/a", true),
-            (true, "/run/secrets/a", false),
-            (true, "/etc/a/b", false),
-            (true, "/run/secrets/a/b", true),
-            (true, "config:a/b", true),
-        ] {
-            let spec = targeting(if has_image { image() } else { spec("web") }, &[target]);
-            let of_nodes = spec.task.level();
-            let create = Action::CreateService(ServiceId::from_entropy([2; 17]), Box::new(spec));
-            let needs = [of_nodes, since(&create)].map(|level| level == SUBDIRECTORIES);
-            assert_eq!(needs, [is_new; 2], "{target}");
-        }
     }
 }

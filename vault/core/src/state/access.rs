@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use super::{State, no_version, not_found};
-use crate::access::{Policy, Step, SubjectName, TLS_CA_GROUP};
+use crate::access::{Policy, Step};
 use crate::cluster::ApiRoot;
 use crate::command::{Outcome, Refusal};
-use crate::feature::PIPELINES;
 use crate::id::ObjectId;
 use crate::versioned::{Class, VersionRef};
 
@@ -18,18 +17,11 @@ impl State {
 
     pub(super) fn change_access(&mut self, step: &Step) -> Result<Outcome, Refusal> {
         let mut next = self.policy.after(step, self.clock)?;
-        // Older managers keep no index, and all must agree on it.
-        if self.level() >= PIPELINES && step.outdates_plans() {
+        if step.outdates_plans() {
             next.set_index(self.index);
         }
         self.policy = Arc::new(next);
         Ok(Outcome::Done)
-    }
-
-    /// A cluster that starts at the first level never had clients of `--tls-ca`, whose rights an upgrade would have to keep.
-    pub(super) fn unbind_tls_ca(&mut self) {
-        let group = SubjectName::parse(TLS_CA_GROUP).expect("it is built in");
-        Arc::make_mut(&mut self.policy).retain_bindings(&group, |_| false);
     }
 
     /// The first one stays unless it is to be replaced. Whoever had the old key may have made people sign for anything.

@@ -8,7 +8,6 @@ use super::State;
 use crate::access::Names;
 use crate::assignment::{Assignment, Assignments, Facts};
 use crate::command::{HolderName, Refusal, TaskReport};
-use crate::feature::{CONTAINER_IDS, TEMPLATES};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
@@ -87,9 +86,7 @@ impl State {
         let reached = task.status.state;
         // An engine keeps what a task wrote as long as it is told of it.
         let is_told = !reached.has_ended() || self.is_on_engine(task);
-        let spec = self.task_spec(task).filter(|_| is_told);
-        // Who does not know templates would show them as they are: it is not told what to run, and refuses.
-        let spec = spec.filter(|spec| !self.is_too_new(task.node, spec)).cloned();
+        let spec = self.task_spec(task).filter(|_| is_told).cloned();
         // A node takes the files away from a stopping task that has no specification.
         let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
         let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
@@ -120,14 +117,6 @@ impl State {
         let objects =
             grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
         objects.map(|object| object.meta.version_index).max().unwrap_or(0)
-    }
-
-    fn is_too_new(&self, node: NodeId, spec: &TaskSpec) -> bool {
-        let knows = self.node(node).is_none_or(|node| node.knows(TEMPLATES));
-        let is_template = |grant: &Grant| {
-            self.of_class(grant.class).get(grant.object).is_some_and(|object| object.is_template)
-        };
-        !knows && spec.grants.iter().any(is_template)
     }
 
     /// A running task keeps what its service does not grant any more, and all that it has once it is to end.
@@ -255,7 +244,7 @@ impl State {
         task: &Task,
         said: &TaskStatus,
     ) -> Option<Arc<ContainerStatus>> {
-        let said = said.container.as_ref().filter(|_| self.level() >= CONTAINER_IDS)?;
+        let said = said.container.as_ref()?;
         said.within(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
     }
 

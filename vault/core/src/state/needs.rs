@@ -6,13 +6,11 @@ use std::sync::Arc;
 use super::State;
 use crate::access::{Kind, Need, Verb};
 use crate::command::Action;
-use crate::id::{ObjectId, ServiceId, TokenId};
-use crate::limits::TOKENS_MAX;
+use crate::id::{ObjectId, ServiceId};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
 use crate::time::Timestamp;
-use crate::token::{NewToken, Purpose};
 use crate::versioned::Class;
 
 const TO_WRITE_TEMPLATE: &str = "change this template: it can read all that the services read that have it, so that needs 'read' on each of them, and 'use' on all of their secrets and configs";
@@ -52,11 +50,7 @@ impl State {
                 vec![Need::of_all(Verb::Write, Kind::Node)]
             }
             Action::RemoveNode(..) => vec![Need::of_all(Verb::Remove, Kind::Node)],
-            Action::RotateToken(..) => Need::to_add_workers().into(),
-            Action::CreateToken(new) => self.needs_of_token(new, now),
-            Action::RevokeToken(id) => self.needs_to_revoke(*id),
-            // The ticket is the right.
-            Action::RedeemTicket(_) => Vec::new(),
+            Action::RotateToken(..) | Action::CreateToken(_) | Action::RevokeToken(_) => Need::to_add_workers().into(),
             Action::Access(step) => self.policy.needs(step, now),
             Action::SetApiRoot(..)
             | Action::Reenroll(..)
@@ -130,10 +124,7 @@ impl State {
     ) -> Vec<Need> {
         let Some(known) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, known)];
-        // A ticket is for one run.
-        let is_harmless =
-            |next: &ServiceSpec| is_scaled_or_restarted(&known.spec, next) && !known.spec.is_once();
-        if let Some(next) = next(known).filter(|next| !is_harmless(next)) {
+        if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
             let (before, after) = (&known.spec.task.grants, &next.task.grants);
             #[cfg(debug_assertions)]
             if planted::on(Bug::UseOfNewGrantsAlone) {
@@ -150,32 +141,6 @@ impl State {
         }
         needs
     }
-
-    /// A ticket shows values on a worker's terminal, for as long as it lasts. Half of the room is kept for join tokens.
-    fn needs_of_token(&self, new: &NewToken, now: Timestamp) -> Vec<Need> {
-        let Purpose::Ticket { grants, .. } = &new.purpose else {
-            return Need::to_add_workers().into();
-        };
-        let until = now.plus(new.ttl_secs.unwrap_or(u64::MAX).saturating_mul(1_000_000_000));
-        let needs = on_grants(Verb::Read, grants).map(|need| Need { until, ..need });
-        let is_full = self.room_for_tokens() <= TOKENS_MAX / 2;
-        let room = Need::of_all(Verb::Write, Kind::Node)
-            .to("create another ticket: there are too many. See: coffer ticket ls");
-        needs.chain([sees_nodes()]).chain(is_full.then_some(room)).collect()
-    }
-
-    fn needs_to_revoke(&self, id: TokenId) -> Vec<Need> {
-        match self.tokens.get(id).map(|token| &token.purpose) {
-            Some(Purpose::Ticket { grants, .. }) => {
-                let why = "revoke this ticket: that needs 'read' on all that it grants";
-                on_grants(Verb::Read, grants)
-                    .map(|need| need.to(why))
-                    .chain([sees_nodes()])
-                    .collect()
-            }
-            Some(Purpose::Join { .. }) | None => Need::to_add_workers().into(),
-        }
-    }
 }
 
 impl Need {
@@ -189,21 +154,6 @@ impl Need {
         Self::of_all(Verb::Write, Kind::Secret)
             .to("choose what a plugin is asked: that needs 'write' on all secrets")
     }
-}
-
-impl Service {
-    /// The rights that reading its tasks' output needs. What a ticket's command prints is for whoever sits at that terminal.
-    pub fn needs_for_logs(&self) -> Vec<Need> {
-        let why =
-            "read what a ticket's command printed: that needs 'read' on all that it was granted";
-        let grants = on_grants(Verb::Read, &self.spec.task.grants).filter(|_| self.spec.is_once());
-        [on_service(Verb::Read, self)].into_iter().chain(grants.map(|need| need.to(why))).collect()
-    }
-}
-
-/// So that a ticket that grants nothing needs something, too.
-fn sees_nodes() -> Need {
-    Need::of_all(Verb::See, Kind::Node)
 }
 
 fn on_service(verb: Verb, service: &Service) -> Need {

@@ -6,7 +6,6 @@ use super::{Stamp, State, not_found};
 use crate::comeback::may_return;
 use crate::command::{Issued, ManagerPlace, NodeUpdate, ObjectKind, Outcome, Refusal};
 use crate::event::{EventAction, changes_of_node};
-use crate::feature;
 use crate::id::NodeId;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
 use crate::node::{
@@ -33,7 +32,7 @@ impl State {
             };
         }
         let token = node.token.and_then(|token| self.tokens.get(token));
-        if let Some((_, Some(again))) = token.and_then(|token| token.admits()) {
+        if let Some(again) = token.and_then(|token| token.returning) {
             return self.readmit_node(stamp, again, node);
         }
         if self.nodes.contains(&id) || self.removed.contains_key(&id) {
@@ -54,8 +53,7 @@ impl State {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
         // A manager has every secret anyway, and is believed when it first says who it is.
-        let is_asked_about = self.level() >= feature::RIGHTS && node.role == Role::Worker;
-        let confirmed = is_asked_about.then(Confirmed::default);
+        let confirmed = (node.role == Role::Worker).then(Confirmed::default);
         // No other entry has this index, so no Raft ID is ever used twice.
         let raft_id = (node.role == Role::Manager).then_some(stamp.index);
         // A rotation of the root waits for a node that is in the middle of joining.
@@ -136,9 +134,8 @@ impl State {
         let now_secs = at.secs();
         let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
-        let knows = cluster.level >= feature::RETURNS;
         let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
-        if knows && node.role == Role::Manager && last_secs < now_secs && !was_missed {
+        if node.role == Role::Manager && last_secs < now_secs && !was_missed {
             let woke_secs = cluster.roots.woke_secs;
             // Others of them follow within the time that one had. It began with the first.
             if may_return(node, woke_secs, now_secs).is_err() {
@@ -187,7 +184,7 @@ impl State {
     /// Whether a node that proves this key has others beside it, which end with that: it has used its newest one.
     pub fn has_former_keys(&self, id: NodeId, proven: KeyPin) -> bool {
         let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven);
-        self.level() >= feature::KEYS_END && self.node(id).is_some_and(is_newest)
+        self.node(id).is_some_and(is_newest)
     }
 
     pub(super) fn end_former_keys(
@@ -215,7 +212,6 @@ impl State {
         let node = self.node_or_refuse(id)?;
         let ManagerPlace { addr, hostname, engine_version, level, machine } = place;
         let is_whole = machine.is_some();
-        let machine = machine.map(|machine| machine.at_level(self.level()));
         let machine = machine.unwrap_or_else(|| node.machine.clone());
         let confirmed = self.confirmed_before(&node, &hostname, &machine);
         let placed = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
@@ -237,7 +233,6 @@ impl State {
         said: Described,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let said = Described { machine: said.machine.at_level(self.level()), ..said };
         let is_known = node.status == NodeStatus::Ready && said.is_known_of(&node);
         if node.role == Role::Manager || is_known {
             return Ok(Outcome::Done);
@@ -252,15 +247,6 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Until now no manager said whether it runs as root. None is taken to before it says so: one that is lost meanwhile would
-    /// keep the others' owner from ever acting as root.
-    pub(super) fn forget_who_runs_as_root(&mut self, stamp: &mut Stamp) {
-        for node in self.managers().cloned().collect::<Vec<_>>() {
-            let machine = Machine { is_rootless: true, ..node.machine.clone() };
-            self.put_node(stamp, Node { machine, ..Node::clone(&node) });
-        }
-    }
-
     /// What was confirmed of a node that now says this. What was believed without a question is so no longer than the node
     /// says the same.
     fn confirmed_before(
@@ -271,7 +257,7 @@ impl State {
     ) -> Option<Confirmed> {
         let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
         let is_first = node.hostname.is_empty();
-        let stays = is_same || is_first || self.level() < feature::RIGHTS;
+        let stays = is_same || is_first;
         node.confirmed.clone().or_else(|| (!stays).then(|| node.said()))
     }
 

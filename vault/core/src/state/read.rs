@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::pending_actions::PendingActions;
 use crate::request::Requests;
 use crate::seal::{Epoch, KeyDigest};
-use crate::service::{Grant, Service};
+use crate::service::Service;
 use crate::table::Table;
 use crate::time::Timestamp;
 use crate::versioned::{Class, Versioned};
@@ -141,13 +141,10 @@ impl State {
         self.secrets.memory_bytes().saturating_add(self.configs.memory_bytes())
     }
 
-    /// The same with all else that grows by what operators ask for: services, labels of nodes, and what tickets grant. It
-    /// takes a look at each service and ticket.
+    /// The same with services and the labels of nodes. It visits each service.
     pub fn whole_memory_bytes(&self) -> u64 {
         let services = self.services().iter().map(|service| service.memory_bytes());
-        let granted = self.tokens.iter().flat_map(|token| token.purpose.grants());
-        let rest = services.chain(granted.map(Grant::memory_bytes));
-        rest.chain([self.nodes.label_bytes()]).fold(self.memory_bytes(), u64::saturating_add)
+        services.chain([self.nodes.label_bytes()]).fold(self.memory_bytes(), u64::saturating_add)
     }
 
     /// Sealed values under epochs before this one: what a rotation still has to do.

@@ -118,7 +118,7 @@ impl Restoring {
         self.0.services.insert(service.id.object(), Arc::new(service));
     }
 
-    /// The policy, to be filled. Where a snapshot says nothing of it, it is that of a cluster of before there were rights.
+    /// The policy, to be filled. Where a snapshot says nothing of it, it is that of a new cluster.
     pub fn policy(&mut self) -> &mut Policy {
         Arc::make_mut(&mut self.0.policy)
     }

@@ -4,7 +4,6 @@ use super::State;
 use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
 use crate::attribution::Attribution;
 use crate::command::{Action, Actor, Refusal};
-use crate::feature::{PEOPLE, RIGHTS};
 use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
 use crate::node::{Node, Role};
@@ -59,10 +58,7 @@ impl State {
         let runs_as_root = |node: &Node| !node.machine.os.is_empty() && !node.machine.is_rootless;
         match caller {
             Some(Caller::Root) => true,
-            // Before that level nobody says whether it has root.
-            Some(Caller::Owner) => {
-                self.level() < RIGHTS || !self.managers().any(|node| runs_as_root(node))
-            }
+            Some(Caller::Owner) => !self.managers().any(|node| runs_as_root(node)),
             Some(
                 Caller::Operator
                 | Caller::Remote
@@ -111,20 +107,13 @@ impl State {
         Ok(needs.try_for_each(|need| rights.require(need))?)
     }
 
-    /// The same of an entry that is applied, by the rules of the cluster's level: those before were judged by the manager that took
-    /// the call. Returns whose eyes the outcome is for.
+    /// Judges an entry as it is applied. Returns the rights by which its outcome is filtered.
     pub(super) fn judge_entry(&self, rights: Rights, action: &Action) -> Result<Rights, Refusal> {
         #[cfg(debug_assertions)]
         if planted::on(Bug::RightsJudgedAtTheDoorAlone) {
             return Ok(Rights::root());
         }
-        if self.level() >= PEOPLE {
-            return self.judge(&rights, action, self.clock).map(|()| rights);
-        }
-        if self.level() >= RIGHTS {
-            self.refuse_without_root(&rights, action)?;
-        }
-        Ok(Rights::root())
+        self.judge(&rights, action, self.clock).map(|()| rights)
     }
 
     /// What the audit keeps of the author of a command that is about to be applied.
@@ -159,7 +148,7 @@ impl State {
     }
 
     /// Those that ended make room.
-    pub(super) fn room_for_tokens(&self) -> usize {
+    fn room_for_tokens(&self) -> usize {
         let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
         TOKENS_MAX.saturating_sub(live.count())
     }
@@ -170,7 +159,6 @@ impl State {
         let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let what = match action {
             Action::CreateService(_, spec) => return needs_root(None, Some(spec)),
-            Action::RedeemTicket(redeem) => return needs_root(None, Some(&redeem.spec)),
             Action::UpdateService(update) => {
                 return needs_root(known(update.id), Some(&update.spec));
             }

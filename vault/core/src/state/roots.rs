@@ -12,7 +12,6 @@ use super::{Stamp, State};
 use crate::cluster::Cluster;
 use crate::command::{ObjectKind, Outcome, Refusal};
 use crate::event::EventAction;
-use crate::feature::{KEYS_END, RIGHTS, SETTINGS};
 use crate::id::NodeId;
 use crate::node::{KeyPin, Node, NodeStatus, Role};
 use crate::root::{
@@ -36,7 +35,7 @@ impl State {
         // Whoever follows or leads it watches for this.
         self.workload_index = stamp.index;
         // An operator's change must not fail because a rotation goes on by itself.
-        let keeps_version = matches!(step, Step::Enter(..)) && self.level() >= SETTINGS;
+        let keeps_version = matches!(step, Step::Enter(..));
         match step {
             Step::Begin(begin) => self.begin_root(stamp, *begin)?,
             Step::Enter(id, phase) => {
@@ -216,18 +215,13 @@ impl State {
 
     /// Somebody who knew all keys is a manager no more.
     pub(super) fn lose_manager(&mut self, index: u64) {
-        self.pending_actions.after_loss(index, self.rotation_after_loss());
+        let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
+        self.pending_actions.after_loss(index, last.saturating_add(1));
         if let Some(root) =
             self.cluster.as_mut().and_then(|one| Arc::make_mut(one).api_root.as_mut())
         {
             root.is_known_to_former = true;
         }
-    }
-
-    /// The rotation of the root that becomes due once a manager is lost. Managers of before this level know of none.
-    fn rotation_after_loss(&self) -> Option<u64> {
-        let next = |one: &Arc<Cluster>| one.roots.last_rotation.saturating_add(1);
-        (self.level() >= RIGHTS).then(|| self.cluster.as_ref().map_or(1, next))
     }
 
     /// What the key was sealed under goes: no log, no snapshot and no file of a manager opens it then.
@@ -279,7 +273,7 @@ impl State {
         let outlook = change.rotation.look(&nodes, &change.options, now_secs);
         let patience_ends = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_over = matches!(outlook.step, rotation::Step::Finish(_));
-        if is_over && now_secs < patience_ends && self.level() >= KEYS_END {
+        if is_over && now_secs < patience_ends {
             // A copy of a node's disk is of use until its old keys are dropped. Peer keys cannot
             // change while a manager is down, so then there is no point in waiting for them.
             let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);

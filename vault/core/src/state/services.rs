@@ -7,7 +7,6 @@ use super::{Stamp, State, no_version, not_found};
 use crate::access::{SubjectName, Verb};
 use crate::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
 use crate::event::{EventAction, changes_of_service};
-use crate::feature::{IMAGES, PEOPLE};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
@@ -51,7 +50,7 @@ impl State {
         let (before, older) = (Arc::new(service.spec.clone()), service.previous.clone());
         let changed = self.changed(stamp, service, *spec, (Cause::Spec, String::new()))?;
         // Said twice, it takes nobody's way back.
-        let is_said_again = self.level() >= IMAGES && changed.spec == *before;
+        let is_said_again = changed.spec == *before;
         let (previous, changed_by) = if is_said_again {
             (older, changed.changed_by.clone())
         } else {
@@ -283,7 +282,7 @@ impl State {
         let Some(back) = service.previous.clone() else {
             return paused(stamp, service, update, task, "");
         };
-        if self.level() >= PEOPLE && only_takes_away(&back.task, &service.spec.task) {
+        if only_takes_away(&back.task, &service.spec.task) {
             let why =
                 "; it is not rolled back, since that would give back a secret that was taken away";
             return paused(stamp, service, update, task, why);

@@ -11,10 +11,9 @@ use crate::event::EventAction;
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Role;
-use crate::service::{ServiceSpec, TaskSpec};
 use crate::table::LookupError;
 use crate::time::Timestamp;
-use crate::token::{NewToken, Redeem, Standing, Token, TokenDigest};
+use crate::token::{NewToken, Standing, Token, TokenDigest};
 
 /// All tokens that are remembered, by their IDs.
 #[derive(Clone, Debug, Default)]
@@ -90,15 +89,8 @@ impl Tokens {
 
     /// One more node comes in by it.
     pub(super) fn spend(&mut self, id: TokenId, role: Role, now: Timestamp) -> Result<(), Refusal> {
-        let fits =
-            |token: &&Arc<Token>| token.admits().is_some_and(|(admitted, _)| admitted == role);
-        let token = self.0.get(&id).filter(fits);
+        let token = self.0.get(&id).filter(|token| token.role == role);
         let token = token.ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
-        self.count(&Arc::clone(token), now)
-    }
-
-    fn count(&mut self, token: &Token, now: Timestamp) -> Result<(), Refusal> {
-        let id = token.id;
         let standing = token.standing(now);
         if standing != Standing::Good {
             return Err(Refusal::TokenWorthless { id, standing });
@@ -120,13 +112,13 @@ impl State {
         stamp: &mut Stamp,
         new: NewToken,
     ) -> Result<Outcome, Refusal> {
-        let NewToken { id, role, digest, ttl_secs, uses_max, purpose } = new;
+        let NewToken { id, role, digest, ttl_secs, uses_max, returning } = new;
         let taken = self.tokens.get(id).is_some() || self.tokens.with_digest(&digest).is_some();
         if taken {
             let (kind, name) = (ObjectKind::Token, id.to_string());
             return Err(Refusal::NameTaken { kind, name });
         }
-        if let Some(node) = purpose.node().filter(|node| !self.nodes.contains(node)) {
+        if let Some(node) = returning.filter(|node| !self.nodes.contains(node)) {
             return Err(not_found(ObjectKind::Node, node.object()));
         }
         self.tokens.make_room(stamp.at)?;
@@ -140,26 +132,10 @@ impl State {
             uses: 0,
             used_at: None,
             revoked_at: None,
-            purpose,
+            returning,
         });
         stamp.event(ObjectKind::Token, EventAction::Create, id.object(), word(role));
         Ok(Outcome::Created(vec![id.object()]))
-    }
-
-    /// A node runs a command by a ticket: with what that grants, there, and once.
-    pub(super) fn redeem(&mut self, stamp: &mut Stamp, redeem: Redeem) -> Result<Outcome, Refusal> {
-        let Redeem { digest, node, service, spec } = redeem;
-        let unknown = || not_found(ObjectKind::Token, service.object());
-        let token = self.tokens.with_digest(&digest).cloned().ok_or_else(unknown)?;
-        let grants = token.purpose.granted_to(node).ok_or_else(unknown)?.to_vec();
-        let standing = token.standing(stamp.at);
-        if standing != Standing::Good {
-            return Err(Refusal::TokenWorthless { id: token.id, standing });
-        }
-        let task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
-        let made = self.create_service(stamp, service, ServiceSpec { task, ..*spec })?;
-        self.tokens.count(&token, stamp.at)?;
-        Ok(made)
     }
 
     /// Revoked twice is revoked.

@@ -77,14 +77,13 @@ impl Files {
 }
 
 fn parse_filter(filter: v1::AuditFilter) -> Option<Filter> {
-    let v1::AuditFilter { since, until, who, objects, calls, logs, refused, removed } = filter;
+    let v1::AuditFilter { since, until, who, objects, calls, refused, removed } = filter;
     Some(Filter {
         since: Timestamp::from_nanos(since),
         until: until.map(Timestamp::from_nanos),
         who,
         objects: objects.iter().map(|id| ObjectId::parse(id).ok()).collect::<Option<_>>()?,
         calls: calls.into_iter().map(|call| call.try_into().ok()).collect::<Option<_>>()?,
-        logs: logs.iter().map(|log| Log::parse(log)).collect::<Option<_>>()?,
         is_refused: refused,
         removed: Some(removed).filter(|removed| !removed.is_empty()),
     })
@@ -190,7 +189,7 @@ pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     }
 }
 
-/// A worker's side: answers whoever leads, until the session ends. An older manager asks nothing.
+/// A worker's side: answers whoever leads, until the session ends.
 pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
     let (files, (pages, waiting)) = (Files { audit: Audit::none(), opens }, mpsc::channel(1));
     let mut asked =
@@ -228,8 +227,7 @@ impl Relay {
         node: NodeId,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let gone =
-            || Status::unavailable("it has no session with the leader, or runs an older cofferd");
+        let gone = || Status::unavailable("it has no session with the leader");
         let (worker, (answer, answered)) = (self.0.lock().get(&node).cloned(), oneshot::channel());
         worker.ok_or_else(gone)?.send((asked, answer)).await.map_err(|_| gone())?;
         answered.await.map_err(|_| gone())

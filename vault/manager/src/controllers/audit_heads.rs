@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::audit::Log;
-use coffer_core::feature::PIPELINES;
 use coffer_core::state::State;
 use coffer_raft::View;
 
@@ -32,11 +31,11 @@ impl Controller for AuditHeads {
     async fn step(
         &mut self,
         manager: &Arc<Manager>,
-        view: &View,
+        _view: &View,
         _leads: bool,
     ) -> Result<Next, PublishError> {
         let is_due = if self.has_started {
-            view.state.level() >= PIPELINES && manager.consensus().standing().leader.is_some()
+            manager.consensus().standing().leader.is_some()
         } else {
             // Waiting for the first leader is no failure.
             let Ok(view) = manager.consensus().read().await else {

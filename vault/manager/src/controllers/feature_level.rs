@@ -7,13 +7,9 @@ use coffer_core::command::{Action, RaiseLevel};
 use coffer_core::feature::{Level, next_level};
 use coffer_core::state::State;
 use coffer_raft::View;
-use tokio::time::timeout;
 
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
-
-/// For one entry of the log.
-const RISES_WITHIN: Duration = Duration::from_secs(5);
 
 /// Raises the level.
 pub struct FeatureLevel;
@@ -40,14 +36,6 @@ impl Controller for FeatureLevel {
         }
         Ok(Next::Change)
     }
-}
-
-/// Waits until a new cluster does all that its first manager can: whoever founded it goes on at once.
-pub async fn risen(manager: &Manager) {
-    let mut views = manager.consensus().views();
-    let risen = views.wait_for(|view| view.state.level() >= Level::known());
-    // It works below that, too, and rises by itself.
-    timeout(RISES_WITHIN, risen).await.ok();
 }
 
 /// Goes up to what all of these members know, if that is a step.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::command::{Action, ManagerPlace};
-use coffer_core::feature::{IMAGES, Level};
 use coffer_core::node::Machine;
 use coffer_core::time::Timestamp;
 use coffer_os::address;
@@ -31,8 +30,8 @@ pub async fn announce(
     let mut warned = false;
     let (id, given, machine) = (manager.node_id(), place.addr.clone(), place.machine.take());
     loop {
-        let (known, level) = match manager.read().await {
-            Ok(view) => (view.state.node(id).cloned(), view.state.level()),
+        let known = match manager.read().await {
+            Ok(view) => view.state.node(id).cloned(),
             Err(CallError::Propose(ProposeError::Stopped)) => return,
             Err(_) => {
                 sleep(AGAIN).await;
@@ -48,16 +47,13 @@ pub async fn announce(
             continue;
         }
         let engine_silent_since = *silence.borrow_and_update();
-        place.machine = machine
-            .clone()
-            .filter(|_| level >= IMAGES)
-            .map(|machine| Machine { engine_silent_since, ..machine }.at_level(level));
+        place.machine = machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
         place.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
         let is_known = place.is_known_of(&node)
             || manager.act(Action::PlaceManager(id, place.clone())).await.is_ok();
         if !is_known {
             sleep(AGAIN).await;
-        } else if !has_more_to_say(&manager, level, &mut silence).await {
+        } else if !has_more_to_say(&manager, &mut silence).await {
             return;
         }
     }
@@ -66,19 +62,12 @@ pub async fn announce(
 /// Returns when there is something new to say of this manager's machine, or never will be.
 async fn has_more_to_say(
     manager: &Manager,
-    level: Level,
     silence: &mut watch::Receiver<Option<Timestamp>>,
 ) -> bool {
-    let (mut views, mut leads) = (manager.consensus().views(), manager.consensus().leads());
-    let can_rise = level < Level::known();
-    let has_engine = silence.has_changed().is_ok();
-    if !can_rise && !has_engine {
-        return false;
-    }
+    let mut leads = manager.consensus().leads();
     tokio::select! {
-        // What the machine is, it says as far as every manager understands it.
-        risen = views.wait_for(|view| view.state.level() > level), if can_rise => risen.is_ok(),
-        changed = silence.changed(), if has_engine => changed.is_ok(),
+        // It fails at once on a node without an engine.
+        changed = silence.changed() => changed.is_ok(),
         // Nothing is waited for but the end.
         _ = leads.wait_for(|_| false) => false,
     }

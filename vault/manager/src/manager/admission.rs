@@ -371,7 +371,6 @@ impl Manager {
         let is_manager = token.secret.equals(manager.expose());
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));
         let further = view.state.tokens().with_digest(&digest);
-        let further = further.and_then(|token| Some((token, token.admits()?)));
         if token.root != RootDigest::of(&cluster.root_certificate) {
             return Err(AdmitError::Token);
         }
@@ -380,13 +379,15 @@ impl Manager {
             (true, ..) => standing(Role::Manager),
             (false, true, _) => standing(Role::Worker),
             (false, false, None) => Err(AdmitError::Token),
-            (false, false, Some((token, _))) if token.revoked_at.is_some() => {
+            (false, false, Some(token)) if token.revoked_at.is_some() => {
                 let (id, standing) = (token.id, Standing::Revoked);
                 Err(refuse_token(&Refusal::TokenWorthless { id, standing }))
             }
-            (false, false, Some((token, (role, returning)))) => {
-                Ok(JoinGrant { role, token: Some(token.id), returning })
-            }
+            (false, false, Some(token)) => Ok(JoinGrant {
+                role: token.role,
+                token: Some(token.id),
+                returning: token.returning,
+            }),
         }
     }
 

@@ -137,8 +137,7 @@ impl Manager {
 #[cfg(test)]
 mod tests {
     use coffer_audit::{Called, Record};
-    use coffer_core::command::{Actor, RaiseLevel};
-    use coffer_core::feature::PIPELINES;
+    use coffer_core::command::Actor;
     use coffer_os::disk_space::Space;
     use coffer_storage::log;
 
@@ -161,10 +160,6 @@ mod tests {
         let founding =
             Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
         let manager = init_cluster(folder.path(), founding, limits).await.unwrap();
-        manager
-            .act(Action::RaiseLevel(RaiseLevel { level: PIPELINES, version: "1".into() }))
-            .await
-            .unwrap();
         let publish = async || {
             manager.publish_audit().await.unwrap();
             manager.read().await.unwrap().state.index()

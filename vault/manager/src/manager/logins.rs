@@ -8,7 +8,6 @@ use coffer_core::access::{
     AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
 };
 use coffer_core::command::{Action, Refusal};
-use coffer_core::feature::{self, PIPELINES};
 use coffer_core::places::LimitKey;
 use coffer_os::clock;
 use coffer_pki::access_token::AccessToken;
@@ -66,7 +65,6 @@ impl Manager {
         let issuer = Arc::new(issuer);
         let step = Step::SetIssuer(Arc::clone(&issuer));
         let action = Action::Access(step.clone());
-        feature::permit(PIPELINES, self.consensus.level()).map_err(CallError::from)?;
         self.judge(&context, &action).await?;
         self.read().await?.state.policy().after(&step, self.now()).map_err(CallError::from)?;
         let answer =

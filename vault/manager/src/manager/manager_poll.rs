@@ -4,18 +4,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::id::ClusterId;
 use coffer_core::limits::MANAGER_POLL_MS_MAX;
 use coffer_core::manager_list::{ListedManager, Statement};
-use coffer_os::clock;
-use coffer_pki::identity::{Claim, verify_chain};
+use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use coffer_tls::{Shown, Tls, dial_shown};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::client;
 use crate::client::certificate::ANY_MANAGER;
@@ -33,8 +32,7 @@ pub struct Asker<'a> {
 pub struct Answer {
     pub shown: Shown,
     pub rollovers: Vec<Rollover>,
-    /// None from an older version, which has no such call.
-    pub managers: Option<Vec<ListedManager>>,
+    pub managers: Vec<ListedManager>,
 }
 
 impl Asker<'_> {
@@ -45,15 +43,8 @@ impl Asker<'_> {
             let dialled = dial_shown(client, &addr, ANY_MANAGER).await;
             let (channel, shown) =
                 dialled.map_err(|error| Status::unavailable(error.to_string()))?;
-            match client::peers::list(channel).await {
-                Ok((rollovers, managers)) => {
-                    Ok(Answer { shown, rollovers, managers: Some(managers) })
-                }
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Answer { shown, rollovers: Vec::new(), managers: None })
-                }
-                Err(status) => Err(status),
-            }
+            let (rollovers, managers) = client::peers::list(channel).await?;
+            Ok(Answer { shown, rollovers, managers })
         };
         let asking = timeout(TIMEOUT, asking);
         async { asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("it says nothing"))) }
@@ -86,25 +77,6 @@ impl Asker<'_> {
         }
         said
     }
-
-    /// The same where no key is known yet: the first manager's word, by its certificate.
-    pub async fn ask_certified(&self, addrs: BTreeSet<String>) -> Vec<Statement> {
-        for addr in addrs {
-            let Ok(answer) = self.ask(addr).await else { continue };
-            let by = self.certified(&answer.shown).and_then(|by| NodeId::parse(&by.node).ok());
-            if let Some((from, managers)) = by.zip(answer.managers) {
-                return vec![Statement { from, managers }];
-            }
-        }
-        Vec::new()
-    }
-
-    /// The manager of this cluster that the root says answered.
-    fn certified(&self, shown: &Shown) -> Option<Claim> {
-        let chain: Vec<&[u8]> = shown.chain.iter().map(AsRef::as_ref).collect();
-        let claim = verify_chain(&chain, &self.tls.roots(), clock::now().secs()).ok()?;
-        is_manager(&claim, self.cluster).then_some(claim)
-    }
 }
 
 /// Whether a certificate says that its holder is a manager of this cluster.
@@ -121,7 +93,5 @@ fn statement(answer: Answer, cluster: ClusterId, known: &[ListedManager]) -> Opt
     let node = (cluster.as_str(), claim.node.as_str());
     let is_known =
         is_manager(&claim, cluster) && rollover::follow(&keys, &rollovers, node, claim.key);
-    // An older version says nothing: as if nothing had changed.
-    let managers = managers.unwrap_or_else(|| known.to_vec());
     is_known.then_some(Statement { from: known_as.id, managers })
 }

@@ -326,14 +326,13 @@ impl Manager {
             let live = Live { session, told, assigned, telling: None, written };
             leading.live.insert(id, live);
         }
-        self.describe(state, node, said).await?;
+        self.describe(node, said).await?;
         self.acknowledge(&view, id, trusted).await?;
         Ok(Begun { session, told: receiver })
     }
 
     /// Has it written what a worker says of itself, if that is news.
-    async fn describe(&self, state: &State, node: &Node, said: Described) -> Result<(), CallError> {
-        let said = Described { machine: said.machine.at_level(state.level()), ..said };
+    async fn describe(&self, node: &Node, said: Described) -> Result<(), CallError> {
         let is_known = node.status == NodeStatus::Ready && said.is_known_of(node);
         if node.role == Role::Manager || is_known {
             return Ok(());
@@ -353,7 +352,7 @@ impl Manager {
         self.sessions().may_write(id, session).await?;
         let view = self.consensus().view();
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
-        if let Err(error) = self.describe(&view.state, node, said).await {
+        if let Err(error) = self.describe(node, said).await {
             // It says so again with its next beat.
             tracing::debug!(%error, "what a worker says of itself waits");
         }

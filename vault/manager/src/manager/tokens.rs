@@ -4,7 +4,7 @@ use coffer_core::command::{Action, ObjectKind, Refusal};
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
 use coffer_core::node::Role;
-use coffer_core::token::{NewToken, Purpose, TokenDigest};
+use coffer_core::token::{NewToken, TokenDigest};
 use coffer_os::entropy;
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use zeroize::Zeroizing;
@@ -65,8 +65,7 @@ impl Manager {
         let secret = TokenSecret::new(entropy::random());
         let id = TokenId::from_entropy(entropy::random());
         let digest = TokenDigest(secret.digest(cluster.id.as_str()));
-        let purpose = Purpose::Join { returning };
-        let new = NewToken { id, role, digest, ttl_secs, uses_max, purpose };
+        let new = NewToken { id, role, digest, ttl_secs, uses_max, returning };
         self.act_for(asked, Action::CreateToken(new)).await?;
         let root = RootDigest::of(&cluster.root_certificate);
         Ok((id, JoinToken { root, secret }.to_text()))

@@ -166,7 +166,6 @@ fn action_to(action: &Action) -> Stored {
         Action::ReportNodes(reports) => Stored::ReportNodes(node::reports_to(reports)),
         Action::RotateToken(role, sealed) => Stored::RotateToken(node::token_to(*role, sealed)),
         Action::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
-        Action::RedeemTicket(redeem) => Stored::RedeemTicket(token::redeem_to(redeem)),
         Action::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
         Action::Audit(step) => audit::step_to(step),
         Action::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
@@ -216,12 +215,8 @@ fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
     Ok(Action::Activate(class_from(activate.class)?, all(activate.targets, target)?))
 }
 
-/// Without a digest it is written as it was before there was one.
 fn use_epoch_to(next: &UseEpoch) -> Stored {
     let UseEpoch { epoch, digest, fulfils } = next;
-    if digest.is_none() && fulfils.is_empty() {
-        return Stored::UseEpoch(epoch.0);
-    }
     let (digest, fulfils) = (digest_to(*digest), fulfils.clone());
     Stored::UseKey(stored::UseKey { epoch: epoch.0, digest, fulfils })
 }
@@ -288,7 +283,6 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         }
         Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::WantEpochAfter(Epoch(epoch)),
-        Stored::UseEpoch(epoch) => Action::UseEpoch(Epoch(epoch).into()),
         Stored::UseKey(key) => Action::UseEpoch(use_key_from(key)?),
         Stored::DropEpochsBefore(epoch) => Action::DropEpochsBefore(Epoch(epoch)),
         Stored::Reseal(reseal) => Action::Reseal(all(reseal.values, resealed_from)?),
@@ -313,7 +307,6 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
             Action::RotateToken(role_from(rotate.role)?, sealed_from(rotate.sealed)?)
         }
         Stored::CreateToken(new) => Action::CreateToken(token::new_from(new)?),
-        Stored::RedeemTicket(redeem) => Action::RedeemTicket(token::redeem_from(redeem)?),
         Stored::RevokeToken(id) => Action::RevokeToken(TokenId::parse(&id)?),
         Stored::SetAutolock(set) => Action::SetAutolock(autolock_from(set)?),
         Stored::RotateUnlockKey(key) => Action::RotateUnlockKey(sealed_from(Some(key))?),

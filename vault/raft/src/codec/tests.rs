@@ -37,13 +37,13 @@ use coffer_core::service::{
 use coffer_core::state::{Restoring, State};
 use coffer_core::task::{Held, Task, TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
-use coffer_core::token::{NewToken, Purpose, Redeem, Standing, TokenDigest};
+use coffer_core::token::{NewToken, Standing, TokenDigest};
 use coffer_core::versioned::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
 use coffer_pki::rotation::Generation;
 use coffer_testkit::assert_golden;
 
 use super::*;
-use tokens::{bound_token, new_token, redeem, ticket, token_id};
+use tokens::{bound_token, new_token, token_id};
 use values::held;
 
 pub(crate) fn sealed(n: u8) -> Sealed {
@@ -211,7 +211,7 @@ fn destroy(id: ObjectId, is_forced: bool) -> DestroyVersion {
     DestroyVersion { id, number: 3, is_forced }
 }
 
-/// What came after the first form, in bytes that older entries do not have.
+/// Actions with optional fields.
 fn later_actions() -> Vec<(&'static str, Action)> {
     let (task, node) = (TaskId::from_entropy([6; 17]), NodeId::from_entropy([2; 17]));
     let id = ObjectId::from_entropy([4; 17]);
@@ -252,8 +252,6 @@ fn node_actions() -> Vec<(&'static str, Action)> {
         ("admit-node-token", Action::AdmitNode(Box::new(node_by_token()))),
         ("create-token", Action::CreateToken(new_token())),
         ("create-token-bound", Action::CreateToken(bound_token())),
-        ("create-token-ticket", Action::CreateToken(ticket())),
-        ("redeem-ticket", Action::RedeemTicket(redeem())),
         ("revoke-token", Action::RevokeToken(token_id())),
         ("end-former-keys", Action::EndFormerKeys(node, KeyPin([5; 32]))),
         ("request-renewal", Action::RequestRenewal(node)),

@@ -1,13 +1,12 @@
 //! Join tokens beside the standing ones, stored.
 
-use coffer_core::id::{NodeId, ServiceId, TokenId};
+use coffer_core::id::{NodeId, TokenId};
 use coffer_core::time::Timestamp;
-use coffer_core::token::{NewToken, Purpose, Redeem, Standing, Token, TokenDigest};
+use coffer_core::token::{NewToken, Standing, Token, TokenDigest};
 use coffer_proto::stored;
-use coffer_service_spec::message::{grant_from, grant_to, spec_from, spec_to};
 
+use super::CodecError;
 use super::common::{role_from, role_to};
-use super::{CodecError, needed};
 
 pub(super) fn new_to(new: &NewToken) -> stored::CreateToken {
     stored::CreateToken {
@@ -16,8 +15,7 @@ pub(super) fn new_to(new: &NewToken) -> stored::CreateToken {
         digest: new.digest.0.to_vec(),
         ttl: new.ttl_secs,
         uses_max: new.uses_max,
-        node: node_to(&new.purpose),
-        ticket: ticket_to(&new.purpose),
+        node: node_to(new.returning),
     }
 }
 
@@ -28,28 +26,16 @@ pub(super) fn new_from(new: stored::CreateToken) -> Result<NewToken, CodecError>
         digest: digest_from(&new.digest)?,
         ttl_secs: new.ttl,
         uses_max: new.uses_max,
-        purpose: purpose_from(&new.node, new.ticket)?,
+        returning: node_from(&new.node)?,
     })
 }
 
-fn node_to(purpose: &Purpose) -> String {
-    purpose.node().map_or_else(String::new, |node| node.to_string())
+fn node_to(node: Option<NodeId>) -> String {
+    node.map_or_else(String::new, |node| node.to_string())
 }
 
-fn ticket_to(purpose: &Purpose) -> Option<stored::Ticket> {
-    match purpose {
-        Purpose::Join { .. } => None,
-        Purpose::Ticket { grants, .. } => {
-            Some(stored::Ticket { grants: grants.iter().map(grant_to).collect() })
-        }
-    }
-}
-
-fn purpose_from(node: &str, ticket: Option<stored::Ticket>) -> Result<Purpose, CodecError> {
-    let node = (!node.is_empty()).then(|| NodeId::parse(node)).transpose()?;
-    let Some(ticket) = ticket else { return Ok(Purpose::Join { returning: node }) };
-    let grants = ticket.grants.into_iter().map(grant_from).collect::<Result<_, _>>()?;
-    Ok(Purpose::Ticket { node: needed("node", node)?, grants })
+fn node_from(node: &str) -> Result<Option<NodeId>, CodecError> {
+    Ok((!node.is_empty()).then(|| NodeId::parse(node)).transpose()?)
 }
 
 pub(super) fn token_to(token: &Token) -> stored::Token {
@@ -63,24 +49,8 @@ pub(super) fn token_to(token: &Token) -> stored::Token {
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::nanos),
         revoked_at: token.revoked_at.map(Timestamp::nanos),
-        node: node_to(&token.purpose),
-        ticket: ticket_to(&token.purpose),
+        node: node_to(token.returning),
     }
-}
-
-pub(super) fn redeem_to(redeem: &Redeem) -> stored::RedeemTicket {
-    let Redeem { digest, node, service, spec } = redeem;
-    let (node, service) = (node.to_string(), service.to_string());
-    stored::RedeemTicket { digest: digest.0.to_vec(), node, service, spec: Some(spec_to(spec)) }
-}
-
-pub(super) fn redeem_from(redeem: stored::RedeemTicket) -> Result<Redeem, CodecError> {
-    Ok(Redeem {
-        digest: digest_from(&redeem.digest)?,
-        node: NodeId::parse(&redeem.node)?,
-        service: ServiceId::parse(&redeem.service)?,
-        spec: Box::new(spec_from(needed("spec", redeem.spec)?)?),
-    })
 }
 
 pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
@@ -94,7 +64,7 @@ pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::from_nanos),
         revoked_at: token.revoked_at.map(Timestamp::from_nanos),
-        purpose: purpose_from(&token.node, token.ticket)?,
+        returning: node_from(&token.node)?,
     })
 }
 
@@ -141,7 +111,7 @@ mod tests {
             uses: 0,
             used_at: None,
             revoked_at: None,
-            purpose: Purpose::Join { returning: None },
+            returning: None,
         };
         let ended = Token {
             ends_at: Some(at.plus(1)),
@@ -152,15 +122,11 @@ mod tests {
             ..fresh.clone()
         };
         let node = NodeId::from_entropy([4; 17]);
-        let bound = Token { purpose: Purpose::Join { returning: Some(node) }, ..fresh };
-        let grant = crate::codec::tests::spec().task.grants[0].clone();
-        let purpose = Purpose::Ticket { node, grants: vec![grant] };
-        let ticket = Token { purpose, ..fresh };
+        let bound = Token { returning: Some(node), ..fresh };
         for (name, token) in [
             ("snapshot-token", fresh),
             ("snapshot-token-ended", ended),
             ("snapshot-token-bound", bound),
-            ("snapshot-token-ticket", ticket),
         ] {
             let stored = stored::SnapshotRecord { record: Some(Record::Token(token_to(&token))) };
             let mut restoring = Restoring::default();

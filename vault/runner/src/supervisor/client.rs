@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use super::messages::{Form, Heard, Word, hear, say};
+use super::messages::{Heard, Word, hear, say};
 use crate::channel::Wait;
 
 /// What is said in one moment is heard in the next.
@@ -20,8 +20,6 @@ pub struct SupervisorClient(Option<Arc<Way>>);
 
 struct Way {
     socket: OwnedFd,
-    /// As the supervisor speaks.
-    form: Form,
     /// The supervisor has died. The daemon goes on alone.
     is_closed: AtomicBool,
 }
@@ -44,12 +42,12 @@ impl SupervisorClient {
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
                 heard => heard?,
             };
-            let Some(Heard { word, form, files }) = heard else {
+            let Some(Heard { word, files }) = heard else {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             };
             match word {
                 Word::All => {
-                    let way = Way { socket, form, is_closed: AtomicBool::new(false) };
+                    let way = Way { socket, is_closed: AtomicBool::new(false) };
                     return Ok((Self(Some(Arc::new(way))), kept));
                 }
                 Word::Keep { key, note } => kept.push(SavedDescriptors { key, note, files }),
@@ -88,7 +86,7 @@ impl SupervisorClient {
         let Some(way) = self.0.as_ref().filter(|_| self.is_there()) else { return Ok(()) };
         let until = Instant::now() + PATIENCE;
         loop {
-            match say(way.socket.as_fd(), (word, way.form), files, Wait::No) {
+            match say(way.socket.as_fd(), word, files, Wait::No) {
                 Err(Errno::PIPE | Errno::CONNRESET) => {
                     way.is_closed.store(true, Ordering::Relaxed);
                     tracing::warn!("the supervisor has died: tasks will stop with this daemon");

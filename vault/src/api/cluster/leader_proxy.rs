@@ -9,7 +9,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use coffer_core::addresses::Route;
-use coffer_core::feature::TELLS_ORIGIN;
 use coffer_core::limits::{
     DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
 };
@@ -27,10 +26,8 @@ use crate::node::Daemon;
 /// Who asks for this wants the manager that leads.
 const LEADER_NAME: &str = "swarm-manager";
 /// The first byte of a connection that was handed on: it is served where it comes to, whoever leads by then. TLS
-/// begins with another one.
+/// begins with another one. The address that the connection came from follows it.
 const HANDED_ON: u8 = 0xc0;
-/// The same, followed by the address that it came from.
-const HANDED_ON_FROM: u8 = 0xc1;
 /// How often is looked whether the same manager leads.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -74,8 +71,6 @@ pub(in crate::api) struct Spliced {
 struct Leader {
     id: String,
     addr: SocketAddr,
-    /// Whether its version reads where a connection came from.
-    reads_origin: bool,
 }
 
 impl Begun {
@@ -83,10 +78,9 @@ impl Begun {
     pub(in crate::api) async fn read(mut wire: Wire) -> io::Result<Self> {
         let first = wire.read_u8().await?;
         let route = match first {
-            HANDED_ON => Route::HandedOn(None),
-            HANDED_ON_FROM => {
+            HANDED_ON => {
                 let address = Ipv6Addr::from(wire.read_u128().await?);
-                Route::HandedOn(Some(address.into()))
+                Route::HandedOn(address.into())
             }
             _ => Route::Direct,
         };
@@ -114,7 +108,7 @@ pub(in crate::api) async fn answer(
         // Who cannot be reached may lead no more. This manager says so.
         if let Ok(Ok(leader)) = dialing {
             leader.set_nodelay()?;
-            let (node, said) = (start.io.wire, [told(from, &to), said].concat());
+            let (node, said) = (start.io.wire, [told(from), said].concat());
             return Ok(Asked::Leader(Spliced { node, leader, said, leader_id: to.id }));
         }
     }
@@ -125,15 +119,12 @@ pub(in crate::api) async fn answer(
 }
 
 /// What the leader reads before the TLS of a connection that is handed on.
-fn told(from: IpAddr, to: &Leader) -> Vec<u8> {
-    if !to.reads_origin {
-        return vec![HANDED_ON];
-    }
+fn told(from: IpAddr) -> Vec<u8> {
     let address = match from {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     };
-    [&[HANDED_ON_FROM][..], &address.octets()].concat()
+    [&[HANDED_ON][..], &address.octets()].concat()
 }
 
 /// Who leads, if that is another manager.
@@ -142,9 +133,7 @@ fn elsewhere(daemon: &Weak<Daemon>) -> Option<Leader> {
     let standing = manager.consensus().standing();
     let leader = standing.leader_member().filter(|_| !standing.is_leader)?;
     let addr = manager.dialer().address_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
-    // No manager goes back to a version that does not know the cluster's level.
-    let reads_origin = manager.consensus().view().state.level() >= TELLS_ORIGIN;
-    Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()?, reads_origin })
+    Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()? })
 }
 
 impl Spliced {
@@ -243,25 +232,16 @@ mod tests {
 
     use super::*;
 
-    fn origin(route: Route) -> Option<IpAddr> {
-        let Route::HandedOn(told) = route else { panic!("it was handed on") };
-        told.map(|address| address.to_canonical())
-    }
-
     #[tokio::test]
     async fn the_leader_reads_from_where_a_connection_was_handed_on() {
         let from = IpAddr::from([10, 0, 0, 7]);
-        for (reads_origin, expected) in [(true, Some(from)), (false, None)] {
-            let addr = SocketAddr::new(from, 1);
-            let told = told(from, &Leader { id: String::new(), addr, reads_origin });
-            let (mut follower, leader) = tokio::io::duplex(64);
-            follower.write_all(&[&told[..], b"TLS"].concat()).await.unwrap();
-            let mut begun = Begun::read(Wire::Simulated(Box::new(leader))).await.unwrap();
-            assert_eq!(origin(begun.route), expected);
-            let mut rest = [0; 3];
-            begun.wire.read_exact(&mut rest).await.unwrap();
-            assert_eq!((&rest, begun.ahead), (b"TLS", None));
-        }
+        let (mut follower, leader) = tokio::io::duplex(64);
+        follower.write_all(&[&told(from)[..], b"TLS"].concat()).await.unwrap();
+        let mut begun = Begun::read(Wire::Simulated(Box::new(leader))).await.unwrap();
+        assert!(matches!(begun.route, Route::HandedOn(told) if told.to_canonical() == from));
+        let mut rest = [0; 3];
+        begun.wire.read_exact(&mut rest).await.unwrap();
+        assert_eq!((&rest, begun.ahead), (b"TLS", None));
     }
     #[tokio::test(start_paused = true)]
     async fn whoever_says_nothing_or_takes_nothing_is_let_go() {

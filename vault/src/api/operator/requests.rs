@@ -5,11 +5,10 @@ use coffer_core::access::{
 };
 use coffer_core::attribution::Note;
 use coffer_core::command::Action;
-use coffer_core::feature::{self, PIPELINES};
 use coffer_core::id::ObjectId;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
-use coffer_manager::{CallError, Manager, RequestContext};
+use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;
 use coffer_proto::v1;
 use coffer_proto::v1::requests_server::Requests;
@@ -110,7 +109,6 @@ async fn propose(
     let (RequestStep::Open(id, _) | RequestStep::Close(id, _)) = step;
     let (step, rights, now) = (Step::Request(step), manager.rights(state, &context), manager.now());
     let action = Action::Access(step.clone());
-    feature::permit(PIPELINES, state.level()).map_err(CallError::from)?;
     state.judge(&rights, &action, now).or_status()?;
     let next = state.policy().after(&step, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;

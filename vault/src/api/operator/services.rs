@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, Need, Rights, Verb};
 use coffer_core::state::State;
 use coffer_core::task::Task;
 use coffer_manager::{CallError, Changed};
@@ -197,8 +197,9 @@ impl Services for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let (reader, asked) = (Reader::of(self, &request)?, request.get_ref());
         let service = rights.find_service(&view.state, &asked.reference).or_status()?;
-        let needs = service.needs_for_logs();
-        let require = move |rights: &Rights| needs.iter().try_for_each(|need| rights.require(need));
+        let need = Need::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+        let need = Need { id: Some(service.id.object()), ..need };
+        let require = move |rights: &Rights| rights.require(&need);
         require(&rights).or_status()?;
         let (lines, work) =
             logs::everywhere(self.output(manager), service.id, logs::range_of(asked));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, Need, Verb};
 use coffer_core::command::Action;
-use coffer_core::feature;
 use coffer_core::node::Role;
 use coffer_core::settings::SettingsChange;
 use coffer_manager::{Locked, Manager, UnlockKeys};
@@ -248,8 +247,6 @@ impl Swarm for Daemon {
             if settings.is_empty() {
                 return would_change(&manager, &context, Some("change autolock")).await;
             }
-            let known = feature::permit(feature::SETTINGS, manager.consensus().level());
-            known.map_err(coffer_manager::CallError::from)?;
             return would_change(&manager, &context, Some("change the settings of the swarm"))
                 .await;
         }

@@ -48,8 +48,7 @@ impl Tokens for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         // Nothing may have been written since one of them ended.
         let now = view.state.clock().max(manager.now());
-        let tokens = view.state.tokens().iter().filter(|token| token.admits().is_some());
-        let tokens = tokens.map(|token| listed(token, now)).collect();
+        let tokens = view.state.tokens().iter().map(|token| listed(token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))
     }
 

@@ -4,13 +4,6 @@ use super::rolling::{renamed, replicated};
 use super::*;
 use crate::service::{Progress, RestartCondition, RestartPolicy, UpdateRules};
 
-/// A service on one node, among managers that know no more than the first version did.
-fn at_the_first_level() -> Bench {
-    let mut bench = Bench { state: crate::state::tests::cluster(), index: 1, next_id: 100 };
-    bench.apply(0, Action::CreateService(Bench::service(), Box::new(spec("web"))));
-    bench
-}
-
 #[test]
 fn an_update_that_overtakes_another_leaves_no_gap_and_waits_for_nobody() {
     use TaskState::{Running, Shutdown};
@@ -50,28 +43,15 @@ fn two_leaders_fill_no_slot_twice() {
 }
 
 #[test]
-fn managers_of_before_are_told_nothing_that_they_do_not_know() {
-    let mut bench = at_the_first_level();
-    bench.settle(0);
-    bench.hears(SECOND, 0, NodeStatus::Down);
-    for secs in [1, 100_000] {
-        assert_eq!(bench.plan(secs * SECOND).changes, [], "{secs} s");
-    }
-}
-
-#[test]
-fn when_a_task_began_to_run_is_kept_once_every_manager_keeps_it() {
+fn the_time_at_which_a_task_began_to_run_is_kept() {
     use TaskState::{Failed, Preparing, Running};
-    let now = Bench::with(1, replicated(1));
-    for (mut bench, expected) in [(now, Some(2)), (at_the_first_level(), None)] {
-        bench.settle(0);
-        let task = bench.live()[0];
-        for (ns, state) in (1..).zip([Preparing, Running, Running, Failed]) {
-            bench.report(ns, task, state);
-        }
-        let started = bench.state.tasks().get(task).unwrap().started;
-        assert_eq!(started, expected.map(Timestamp::from_nanos));
+    let mut bench = Bench::with(1, replicated(1));
+    bench.settle(0);
+    let task = bench.live()[0];
+    for (ns, state) in (1..).zip([Preparing, Running, Running, Failed]) {
+        bench.report(ns, task, state);
     }
+    assert_eq!(bench.state.tasks().get(task).unwrap().started, Some(Timestamp::from_nanos(2)));
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let first = Node::clone(bench.state.nodes().next().unwrap());
     let Node { id, addr, hostname, engine_version, .. } = first.clone();
     let machine = Some(machine("b"));
-    let place = ManagerPlace { addr, hostname, engine_version, level: IMAGES, machine };
+    let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
     bench.apply(0, Action::PlaceManager(id, place));
     let (worker, pins, machine) = (node_id(1), vec![KeyPin([2; 32])], claimed);
     let (id, level) = (worker, Level::known());

@@ -18,9 +18,8 @@ use crate::access::{
 use crate::command::{Actor, NodeUpdate, Turn, UpdateService};
 use crate::driver::DriverName;
 use crate::id::TokenId;
-use crate::service::TICKET_LABEL;
 use crate::service::tests::with;
-use crate::token::{NewToken, Purpose, TokenDigest};
+use crate::token::{NewToken, TokenDigest};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -110,8 +109,7 @@ fn update(spec: ServiceSpec) -> Action {
 impl World {
     /// Whoever a binding names is logged in, with a session and an SSH key of that name.
     fn of(bindings: &[&str]) -> Self {
-        let mut world =
-            Self { state: rights::raised(cluster(), PEOPLE), now: Timestamp::from_nanos(SECOND) };
+        let mut world = Self { state: cluster(), now: Timestamp::from_nanos(SECOND) };
         for text in bindings {
             let name = text.split(' ').next().unwrap();
             if world.state.policy().identity(name).is_none() {
@@ -174,14 +172,16 @@ fn shop() -> World {
     world
 }
 
-fn token(role: Role, purpose: Purpose) -> Action {
+fn token(role: Role) -> Action {
     let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs: Some(60), uses_max: None, purpose })
-}
-
-fn ticket(name: &str) -> Action {
-    let (node, grants) = (NodeId::from_entropy(entropy(2)), vec![grant(id_of(name), name, name)]);
-    token(Role::Worker, Purpose::Ticket { node, grants })
+    Action::CreateToken(NewToken {
+        id,
+        role,
+        digest,
+        ttl_secs: Some(60),
+        uses_max: None,
+        returning: None,
+    })
 }
 
 #[test]
@@ -200,7 +200,6 @@ fn each_role_does_what_it_may_and_is_refused_the_rest() {
         availability,
         labels: None,
     });
-    let joins = || Purpose::Join { returning: None };
     for (action, allowed) in [
         (secret("SHOP-new"), "lead dev boss"),
         (secret("shopper"), "boss"),
@@ -215,13 +214,12 @@ fn each_role_does_what_it_may_and_is_refused_the_rest() {
         (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
         (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
         (Action::RemoveService(id_of("shop-web").into()), "lead dev ci boss"),
-        (ticket("shop-db"), "lead dev boss"),
         (by_driver, "boss"),
         (drain, "ops boss"),
-        (token(Role::Worker, joins()), "boss"),
-        (token(Role::Manager, joins()), "boss"),
+        (token(Role::Worker), "boss"),
+        (token(Role::Manager), "boss"),
         (Action::SetAutolock(Some(sealed())), "boss"),
-        (Action::RaiseLevel(RaiseLevel { level: PEOPLE, version: String::new() }), "boss"),
+        (Action::RaiseLevel(RaiseLevel { level: Level::FIRST, version: String::new() }), "boss"),
         (give("ops developer shop-db", FOREVER), "lead boss"),
         (give("lead admin *", FOREVER), "boss"),
         (take("app reader shop-db"), "lead boss"),
@@ -349,18 +347,15 @@ fn groups_hold_no_groups_and_nobody_joins_a_built_in_one() {
 }
 
 #[test]
-fn an_upgrade_leaves_both_built_in_groups_what_they_had_and_a_new_cluster_binds_the_socket_alone() {
+fn a_new_cluster_gives_rights_to_the_socket_group_and_none_to_tls_ca() {
     let bound =
         |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
     let socket = ["local:coffer developer *", "local:coffer operator *"];
-    let upgraded = rights::raised(rights::raised(cluster(), Level(10)), PEOPLE);
-    assert_eq!(bound(&upgraded), [socket, ["tls-ca developer *", "tls-ca operator *"]].concat());
     let mut world = World::of(&[]);
     assert_eq!(bound(&world.state), socket);
     let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::NOBODY });
-    let joins = |role| token(role, Purpose::Join { returning: None });
-    assert_eq!(world.apply(member(), joins(Role::Worker)), Ok(()));
-    assert!(matches!(world.apply(member(), joins(Role::Manager)), Err(Refusal::RootOnly { .. })));
+    assert_eq!(world.apply(member(), token(Role::Worker)), Ok(()));
+    assert!(matches!(world.apply(member(), token(Role::Manager)), Err(Refusal::RootOnly { .. })));
     assert!(world.apply(member(), give("local:coffer admin *", FOREVER)).is_err());
     world.root([take(socket[0])]);
     assert!(world.apply(member(), secret("a")).is_err());
@@ -444,36 +439,12 @@ fn no_task_gets_a_secret_back_by_failing() {
 }
 
 #[test]
-fn a_tickets_command_is_neither_read_nor_run_again_by_those_who_may_not_have_its_secrets() {
-    let mut world = shop();
-    let labels = Labels::parse([(TICKET_LABEL.to_owned(), "node".to_owned())].into()).unwrap();
-    let spec = ServiceSpec { labels, ..reading("ticket-1", &["bank-db"]) };
-    world.root([create(spec.clone())]);
-    let reads = |session, name| {
-        let needs = world.state.services().get(id_of(name)).unwrap().needs_for_logs();
-        needs.iter().all(|need| world.rights(session).require(need).is_ok())
-    };
-    assert_eq!(
-        [reads("ops", "shop-pay"), reads("ops", "ticket-1"), reads("boss", "ticket-1")],
-        [true, false, true]
-    );
-    assert_ne!(world.asked("ops", update(ServiceSpec { replicas: 2, ..spec })), "");
-}
-
-#[test]
-fn no_team_takes_the_last_room_for_bindings_or_tokens() {
+fn no_team_takes_the_last_room_for_bindings() {
     let mut world = shop();
     let bound = (0..200)
         .take_while(|n| world.by("lead", give(&format!("app reader shop-{n}"), FOREVER)).is_ok());
     assert_eq!(bound.count(), 89, "beside the one that it had");
     assert_eq!(world.asked("boss", give("app reader bank-db", FOREVER)), "");
-    let Action::CreateToken(new) = ticket("shop-db") else { panic!("it is one") };
-    let numbered = |n: usize| {
-        let (id, digest) = (id_of(&n.to_string()).into(), TokenDigest(bytes_of(&n.to_string())));
-        Action::CreateToken(NewToken { id, digest, ..new.clone() })
-    };
-    assert_eq!((0..1_000).take_while(|n| world.by("dev", numbered(*n)).is_ok()).count(), 500);
-    assert_eq!(world.asked("boss", token(Role::Worker, Purpose::Join { returning: None })), "");
 }
 
 #[test]

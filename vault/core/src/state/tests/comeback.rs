@@ -2,17 +2,15 @@
 
 use super::nodes::{change, node, node_id};
 use super::*;
-use crate::command::{Issued, NodeUpdate, RaiseLevel};
+use crate::command::{Issued, NodeUpdate};
 use crate::id::TokenId;
 use crate::node::{Engine, Node};
 use crate::root::NodeTrust;
-use crate::token::{NewToken, Purpose, TokenDigest};
+use crate::token::{NewToken, TokenDigest};
 
-/// A cluster of this level, with a worker of the number 3 whose certificate ends at that second.
-fn with_worker(level: u32, end_secs: u64) -> State {
+/// A cluster with a worker of the number 3 whose certificate ends at that second.
+fn with_worker(end_secs: u64) -> State {
     let mut state = cluster();
-    let raise = RaiseLevel { level: Level(level), version: "1".to_owned() };
-    state.run(5, at(19, Action::RaiseLevel(raise)));
     let worker = Node { certificate_end_secs: end_secs, ..node(3, Role::Worker) };
     state.run(6, at(20, Action::AdmitNode(Box::new(worker))));
     state
@@ -21,13 +19,13 @@ fn with_worker(level: u32, end_secs: u64) -> State {
 fn bound_token(n: u8) -> Action {
     let (id, digest) = (TokenId::from_entropy(entropy(77)), TokenDigest([7; 32]));
     let (role, ttl_secs, uses_max) = (Role::Worker, None, Some(1));
-    let purpose = Purpose::Join { returning: Some(node_id(n)) };
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, purpose })
+    let returning = Some(node_id(n));
+    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
 }
 
 #[test]
 fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
-    let mut state = with_worker(3, 100);
+    let mut state = with_worker(100);
     let missing = state.run(7, at(21, bound_token(9)));
     assert!(matches!(missing, Outcome::Refused(Refusal::NotFound { .. })), "{missing:?}");
     state.run(8, at(21, bound_token(3)));
@@ -50,7 +48,7 @@ fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
     let used_up = state.run(12, at(24, Action::AdmitNode(Box::new(other))));
     assert!(matches!(used_up, Outcome::Refused(Refusal::TokenWorthless { .. })), "{used_up:?}");
     // Made a manager meanwhile, it is none by a token.
-    let mut state = with_worker(3, 100);
+    let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::UpdateNode(change(3, Role::Manager))));
     let refused = state.run(10, at(23, again()));
@@ -59,7 +57,7 @@ fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
 
 #[test]
 fn a_worker_that_comes_back_by_its_token_is_known_by_what_it_brings() {
-    let mut state = with_worker(3, 100);
+    let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::ReportNodes(vec![(node_id(3), NodeStatus::Ready)])));
     let brought = Node {
@@ -99,23 +97,22 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
 #[test]
 fn a_cluster_that_slept_past_all_certificates_notices_it_once() {
     let woke = |state: &State| state.cluster().unwrap().roots.woke_secs;
-    for (level, woken) in [(2, 0), (3, 400 * DAY)] {
-        let mut state = with_worker(level, 90 * DAY);
-        let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
-        state.run(7, at(20, Action::AdmitNode(Box::new(second))));
-        let run = |state: &mut State, index, at, action| {
-            state.run(index, Command { at, ..super::at(0, action) })
-        };
-        run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
-        assert_eq!(woke(&state), 0, "a worker alone says nothing of the cluster");
-        run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
-        assert_eq!(woke(&state), woken, "level {level}");
-        // Who renews again, or later, slept no more.
-        run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
-        assert_eq!(woke(&state), woken, "level {level}");
-    }
+    let woken = 400 * DAY;
+    let mut state = with_worker(90 * DAY);
+    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
+    state.run(7, at(20, Action::AdmitNode(Box::new(second))));
+    let run = |state: &mut State, index, at, action| {
+        state.run(index, Command { at, ..super::at(0, action) })
+    };
+    run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
+    assert_eq!(woke(&state), 0, "a worker alone says nothing of the cluster");
+    run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
+    assert_eq!(woke(&state), woken);
+    // Who renews again, or later, slept no more.
+    run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
+    assert_eq!(woke(&state), woken);
     // It was let back: the others were there all the time.
-    let mut state = with_worker(3, 90 * DAY);
+    let mut state = with_worker(90 * DAY);
     let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::AdmitNode(Box::new(second))));
     state.run(8, at(21, Action::Reenroll(node_id(4), 401 * DAY)));

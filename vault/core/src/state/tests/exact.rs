@@ -5,7 +5,7 @@ use crate::command::{NewTask, TaskChange, TaskReport, UseEpoch};
 use crate::id::{TaskId, TokenId};
 use crate::limits::VERSION_LABELS_MAX;
 use crate::seal::KeyDigest;
-use crate::token::{NewToken, Purpose, Token, TokenDigest};
+use crate::token::{NewToken, Token, TokenDigest};
 
 fn task(n: u8) -> TaskId {
     TaskId::from_entropy(entropy(n))
@@ -197,8 +197,8 @@ fn with_all() -> State {
     let unlock_key = Sealed { epoch: Epoch(2), ..sealed() };
     state.run(7, at(70, Action::SetAutolock(Some(unlock_key))));
     let (id, digest) = (TokenId::from_entropy(entropy(7)), TokenDigest([7; 32]));
-    let (ttl_secs, uses_max, purpose) = (None, None, Purpose::Join { returning: None });
-    let token = NewToken { id, role: Role::Worker, digest, ttl_secs, uses_max, purpose };
+    let (ttl_secs, uses_max, returning) = (None, None, None);
+    let token = NewToken { id, role: Role::Worker, digest, ttl_secs, uses_max, returning };
     state.run(7, at(70, Action::CreateToken(token)));
     state.wanted_epoch = Epoch(3);
     state.removed.insert(NodeId::from_entropy(entropy(6)), 9);

@@ -4,10 +4,8 @@ use std::time::{Duration, Instant};
 
 use coffer_pki::rotation::Generation;
 
-use super::rights::raised;
 use super::*;
 use crate::command::{Issued, ManagerPlace, NodeUpdate, UseEpoch};
-use crate::feature::RIGHTS;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, REMOVED_KEPT_SECS};
 use crate::manager_list::ListedManager;
 use crate::node::{Described, Engine, Machine, Node, NodeStatus};
@@ -394,11 +392,7 @@ fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
 /// Whoever leads by then has to do it: it stands in the state until the very command that does it.
 #[test]
 fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
-    let mut older = managers(3);
-    demote(&mut older, 60, node_id(3));
-    let asked = older.pending_actions().root_rotation;
-    assert_eq!(asked, None, "other managers may know of no such action");
-    let mut state = raised(managers(3), RIGHTS);
+    let mut state = managers(3);
     assert_eq!(state.pending_actions(), PendingActions::default());
     demote(&mut state, 60, node_id(3));
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };

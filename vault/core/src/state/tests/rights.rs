@@ -3,20 +3,13 @@
 use super::nodes::{admit, change, managers, node_id};
 use super::*;
 use crate::access::Caller;
-use crate::backups;
 use crate::command::{Actor, ManagerPlace, NodeUpdate, UpdateService};
-use crate::feature::{IMAGES, RIGHTS};
 use crate::id::TokenId;
 use crate::node::{Confirmed, Described};
-use crate::root;
 use crate::service::RunAs;
 use crate::service::tests::with;
-use crate::token::{NewToken, Purpose, TokenDigest};
-
-pub(super) fn raised(mut state: State, level: Level) -> State {
-    state.run(51, at(22, Action::RaiseLevel(RaiseLevel { level, version: String::new() })));
-    state
-}
+use crate::token::{NewToken, TokenDigest};
+use crate::{backups, root};
 
 fn by(caller: Caller, action: Action) -> Command {
     let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::NOBODY };
@@ -25,8 +18,8 @@ fn by(caller: Caller, action: Action) -> Command {
 
 fn token(role: Role) -> Action {
     let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
-    let (ttl_secs, uses_max, purpose) = (None, None, Purpose::Join { returning: None });
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, purpose })
+    let (ttl_secs, uses_max, returning) = (None, None, None);
+    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
 }
 
 fn place(state: &State, is_rootless: bool) -> ManagerPlace {
@@ -107,7 +100,7 @@ fn is_for_root(outcome: &Outcome) -> bool {
 
 #[test]
 fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_is_applied() {
-    let state = with_services(raised(managers(2), RIGHTS));
+    let state = with_services(managers(2));
     for (action, is_roots) in asked_for() {
         for (caller, expected) in [(Caller::Operator, is_roots), (Caller::Root, false)] {
             let outcome = state.clone().run(70, by(caller, action.clone()));
@@ -122,24 +115,12 @@ fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_i
 }
 
 #[test]
-fn entries_of_before_are_applied_as_they_were() {
-    let state = with_services(raised(managers(2), IMAGES));
-    for (action, _) in asked_for() {
-        let outcome = state.clone().run(70, by(Caller::Operator, action.clone()));
-        assert!(!is_for_root(&outcome), "{action:?}");
-    }
-}
-
-#[test]
 fn whoever_runs_a_daemon_without_root_is_root_only_where_no_manager_has_it() {
     let place_as = |state: &mut State, index, n, is_rootless| {
         let place = place(state, is_rootless);
         state.run(index, at(30, Action::PlaceManager(node_id(n), place)));
     };
-    let mut state = raised(managers(2), IMAGES);
-    place_as(&mut state, 49, 2, true);
-    place_as(&mut state, 50, 3, true);
-    let mut state = raised(state, RIGHTS);
+    let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));
     assert!(is_root(&state), "nobody said yet how it runs");
     place_as(&mut state, 60, 2, true);
@@ -156,7 +137,7 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
     let labels = zone.map(|zone| ("zone".to_owned(), zone.to_owned())).into_iter().collect();
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
     let (hostname, engine_version) = (hostname.to_owned(), "1".to_owned());
-    let said = Described { hostname, engine_version, level: RIGHTS, machine };
+    let said = Described { hostname, engine_version, level: Level::FIRST, machine };
     Action::DescribeNode(node_id(4), Box::new(said))
 }
 
@@ -168,7 +149,7 @@ fn confirmed(state: &State) -> [bool; 3] {
 
 #[test]
 fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays() {
-    let mut state = raised(managers(1), RIGHTS);
+    let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
     assert_eq!(confirmed(&state), [false; 3], "nobody knows it");
     state.run(61, at(31, described("db-1", None)));
@@ -194,12 +175,11 @@ fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays()
 }
 
 #[test]
-fn nodes_of_before_the_upgrade_are_believed_as_long_as_they_say_the_same() {
-    let mut state = raised(managers(1), IMAGES);
+fn a_former_manager_is_trusted_as_long_as_it_says_the_same() {
+    let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
     state.run(61, at(31, described("db-1", Some("a"))));
-    let raise = RaiseLevel { level: RIGHTS, version: String::new() };
-    state.run(62, at(32, Action::RaiseLevel(raise)));
+    state.nodes.insert(Node { confirmed: None, ..Node::clone(state.node(node_id(4)).unwrap()) });
     for (index, said, expected) in [
         (63, described("db-1", Some("a")), [true; 3]),
         (64, described("db-9", Some("a")), [false, true, false]),
@@ -213,7 +193,7 @@ fn nodes_of_before_the_upgrade_are_believed_as_long_as_they_say_the_same() {
 
 #[test]
 fn a_reference_that_fits_two_nodes_is_refused_and_names_both() {
-    let mut state = raised(managers(2), RIGHTS);
+    let mut state = managers(2);
     let (first, second) = (node_id(2), node_id(3));
     state.run(60, at(30, admit(4, Role::Worker)));
     let start = first.as_str().split_at(9).0.to_owned();

@@ -232,8 +232,7 @@ fn a_root_that_was_taken_back_or_given_away_is_refused_for_ever() {
 #[test]
 fn the_phases_of_a_rotation_leave_the_clusters_version_alone() {
     let mut state = rotating(Phase::Prepared);
-    let raise = RaiseLevel { level: Level::known(), version: String::new() };
-    state.run(61, at(61, Action::RaiseLevel(raise)));
+    let before = state.cluster().unwrap().meta.version_index;
     assert_eq!(take(&mut state, 62, Step::Enter(1, Phase::Trusting)), Outcome::Done);
-    assert_eq!(state.cluster().unwrap().meta.version_index, 61);
+    assert_eq!(state.cluster().unwrap().meta.version_index, before);
 }

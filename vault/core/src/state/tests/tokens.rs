@@ -7,9 +7,8 @@ use crate::command::{Issued, NodeUpdate};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Node;
-use crate::service::tests::{grant, granting};
 use crate::table::LookupError;
-use crate::token::{NewToken, Purpose, Redeem, Standing, Token, TokenDigest};
+use crate::token::{NewToken, Standing, Token, TokenDigest};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -27,8 +26,8 @@ fn digest(n: u16) -> TokenDigest {
 
 fn new(n: u16, role: Role, ttl_secs: Option<u64>, uses_max: Option<u32>) -> Action {
     let (id, digest) = (token_id(n), digest(n));
-    let purpose = Purpose::Join { returning: None };
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, purpose })
+    let returning = None;
+    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
 }
 
 fn node(n: u16, role: Role) -> Node {
@@ -224,48 +223,14 @@ fn tokens_are_bounded_and_those_that_ended_make_room() {
     );
 }
 
-/// Its grants come from the ticket, whatever the command says.
-#[test]
-fn a_ticket_runs_one_command_on_its_node_and_lets_nobody_in() {
-    let mut state = cluster();
-    state.run(2, at(20, create_secret(2, "db")));
-    let own = state.nodes().next().unwrap().id;
-    let secret = state.secrets().find("db").unwrap().id;
-    let granted = vec![grant(secret, "db", "pw")];
-    let Action::CreateToken(plain) = new(1, Role::Worker, Some(10), Some(1)) else {
-        unreachable!()
-    };
-    let purpose = Purpose::Ticket { node: own, grants: granted.clone() };
-    let ticket = NewToken { purpose, ..plain };
-    state.run(3, at(20, Action::CreateToken(ticket)));
-    let service = |n| ServiceId::from_entropy([n; ENTROPY_BYTES]);
-    let redeem = |n: u8, node, digest_of| {
-        let asked = granting(&format!("s{n}"), vec![grant(secret, "db", "other")]);
-        let (digest, service, spec) = (digest(digest_of), service(n), Box::new(asked));
-        Action::RedeemTicket(Redeem { digest, node, service, spec })
-    };
-    let refused = |outcome: &Outcome| matches!(outcome, Outcome::Refused(_));
-    let stranger = NodeId::from_entropy([8; ENTROPY_BYTES]);
-    for action in [redeem(1, stranger, 1), redeem(1, own, 2), join(1, Role::Worker, 1)] {
-        let outcome = state.run(4, at(21, action.clone()));
-        assert!(refused(&outcome), "{action:?}: {outcome:?}");
-    }
-    let made = state.run(5, at(22, redeem(1, own, 1)));
-    assert_eq!(made, Outcome::Created(vec![service(1).object()]));
-    let made = state.services().get(service(1).object()).unwrap();
-    assert_eq!(made.spec.task.grants, granted);
-    assert_eq!(state.run(6, at(23, redeem(2, own, 1))), worthless(1, Standing::UsedUp));
-    assert_eq!(state.services().iter().count(), 1);
-}
-
 #[test]
 fn a_token_is_made_once_and_found_by_its_id_or_how_that_begins() {
     let mut state = with_token(None, None);
     for again in [new(1, Role::Manager, None, None), {
         let (id, digest) = (token_id(2), digest(1));
         let (role, ttl_secs, uses_max) = (Role::Worker, None, None);
-        let purpose = Purpose::Join { returning: None };
-        Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, purpose })
+        let returning = None;
+        Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
     }] {
         let refused = state.run(3, at(30, again));
         assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");

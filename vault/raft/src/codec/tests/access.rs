@@ -110,10 +110,6 @@ fn requests_and_applied_files_read_as_they_were_written_in_the_log_and_in_snapsh
         let command = Command { at: Timestamp::from_nanos(9), request: None, actor: None, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
-        assert!(
-            command_from(stored.clone(), coffer_core::feature::PEOPLE).is_err(),
-            "{name} at level 11"
-        );
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
     }
     let (mut policy, until) = (Policy::empty(), Timestamp::from_nanos(9));

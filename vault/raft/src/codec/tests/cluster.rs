@@ -61,9 +61,7 @@ fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
     let mut state = state();
     let epoch = Epoch(9);
     let key = Sealed { epoch, ..sealed(12) };
-    let raise = RaiseLevel { level: Level::known(), version: String::new() };
     let actions = [
-        Action::RaiseLevel(raise),
         Action::UseEpoch(UseEpoch { epoch, ..use_key() }),
         Action::SetAutolock(Some(key.clone())),
         Action::ActivateUnlockKey(VersionedUnlockKey { version: 1, key }),

@@ -1,4 +1,4 @@
-//! Services, as far as the first version did not know them.
+//! Services.
 
 use coffer_core::command::{Turn, UpdateService};
 use coffer_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
@@ -50,7 +50,7 @@ fn whole_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), placement, restart, update, rollback, ..spec }
 }
 
-/// The same with what came with feature level 6.
+/// The same with a health check and strict delivery.
 fn newest_spec() -> ServiceSpec {
     let spec = whole_spec();
     let health = Health {
@@ -66,7 +66,7 @@ fn newest_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
-/// A command with a secret in its environment, which came with feature level 10.
+/// A command with a secret in its environment.
 fn variable_spec() -> ServiceSpec {
     let spec = spec();
     let variable = Some(VariableName::parse("DB_PASSWORD").unwrap());
@@ -75,7 +75,7 @@ fn variable_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
-/// A secret in a directory, which came with feature level 13.
+/// A secret in a directory.
 fn directory_spec() -> ServiceSpec {
     let spec = spec();
     let target = Target::parse("tls/key").unwrap();
@@ -83,14 +83,14 @@ fn directory_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) }), ..spec }
 }
 
-/// A command with limits, which came with feature level 12.
+/// A command with limits.
 fn limited_spec() -> ServiceSpec {
     let spec = spec();
     let limits = Limits { nano_cpus: 2_000_000, memory_bytes: 8 << 20, pids: 9 };
     ServiceSpec { task: Arc::new(TaskSpec { limits, ..TaskSpec::clone(&spec.task) }), ..spec }
 }
 
-/// A container, which came with feature level 7.
+/// A container.
 fn image_spec() -> ServiceSpec {
     let spec = spec();
     let image = Image {
@@ -152,7 +152,7 @@ fn spec_with_options() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), placement, ..spec }
 }
 
-/// What came with feature level 13.
+/// Networks, a log driver and platforms.
 fn networked_spec() -> ServiceSpec {
     let mut spec = image_spec();
     let options = &mut Arc::make_mut(&mut spec.task).image.as_mut().unwrap().options;

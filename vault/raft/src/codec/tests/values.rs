@@ -38,7 +38,7 @@ pub(super) fn create() -> Action {
     Action::Create(Class::Config, vec![template()])
 }
 
-/// A secret that a plugin gives, which came with feature level 7.
+/// A secret that a plugin gives.
 pub(super) fn create_by_driver() -> Action {
     let driver = Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 60 };
     let object = NewObject { is_template: false, driver: Some(driver), ..template() };

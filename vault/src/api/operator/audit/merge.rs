@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coffer_core::audit::Log;
 use coffer_core::time::Timestamp;
-use coffer_manager::client::audit::{OPENS, PAGE_RECORDS_MAX};
+use coffer_manager::client::audit::PAGE_RECORDS_MAX;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_answer::Answer;
 use futures_util::future::join_all;
@@ -43,12 +43,9 @@ impl Source {
     pub(super) fn new(
         holder: Holder,
         log: &'static str,
-        mut filter: v1::AuditFilter,
+        filter: v1::AuditFilter,
         after: Option<u64>,
     ) -> Self {
-        if log == OPENS {
-            filter.logs.clear();
-        }
         let (next, buffer) = (after.map(|number| number.saturating_add(1)), VecDeque::new());
         Self {
             holder,

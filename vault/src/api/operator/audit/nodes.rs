@@ -12,7 +12,7 @@ use coffer_manager::client::audit::{Files, OPENS, Relay, as_open};
 use coffer_manager::client::peers;
 use coffer_proto::v1;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::admission::Reader;
 
@@ -136,9 +136,5 @@ impl Nodes {
 
 /// Why another node gave no answer.
 pub(super) fn reason(status: &Status) -> String {
-    if status.code() == Code::Unimplemented {
-        "it runs an older cofferd".to_owned()
-    } else {
-        peers::line(status.message())
-    }
+    peers::line(status.message())
 }

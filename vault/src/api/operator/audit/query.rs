@@ -218,18 +218,13 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
     }
 }
 
-/// The logs to be read. That of changes has records of all kinds from before they were kept apart.
+/// The logs to be read.
 fn parse_logs(asked: &[String]) -> Result<Vec<&'static str>, Status> {
     let all = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
     if asked.is_empty() || !asked.iter().all(|log| all.clone().any(|known| known == log)) {
         return Err(Status::invalid_argument("expected the logs changes, reads, calls or opens"));
     }
-    let has_calls = asked.iter().any(|log| log != OPENS);
-    Ok(all
-        .filter(|log| {
-            asked.iter().any(|one| one == log) || has_calls && *log == Log::Changes.name()
-        })
-        .collect())
+    Ok(all.filter(|log| asked.iter().any(|one| one == log)).collect())
 }
 
 async fn parse_filter(
@@ -242,7 +237,6 @@ async fn parse_filter(
         since: asked.since.map_or(0, nanos),
         until: asked.until.map(nanos),
         who: asked.who.clone(),
-        logs: asked.logs.iter().filter(|log| *log != OPENS).cloned().collect(),
         refused: asked.refused,
         ..v1::AuditFilter::default()
     };

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
-use coffer_core::feature::{self, PIPELINES};
 use coffer_core::node::Node;
 use coffer_core::seal::Kind;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::audit::{checkpoint, published};
 use coffer_manager::client::peers;
-use coffer_manager::{AccessError, CallError, Manager};
+use coffer_manager::{AccessError, Manager};
 use coffer_os::error_chain::chain;
 use coffer_proto::v1;
 use coffer_raft::audit_report_from;
@@ -177,7 +176,6 @@ fn late() -> Status {
 
 pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::CheckpointResponse, Status> {
     let before = manager.read().await?.state;
-    feature::permit(PIPELINES, before.level()).map_err(CallError::from)?;
     let mut asked = Vec::new();
     for node in before.managers() {
         asked.push(publish(manager, node));

@@ -6,13 +6,7 @@ use crate::access::{
     AccessRefusal, Issuer, IssuerKind, IssuerName, OidcClient, PolicyFile, Token,
     TokenDigest as AccessToken,
 };
-use crate::feature::PIPELINES;
 use crate::limits::{PLAN_CHANGES_MAX, POLICY_FILE_BYTES_MAX};
-
-/// The same at the level that knows requests and files.
-pub(super) fn newest(world: World) -> World {
-    World { state: rights::raised(world.state, PIPELINES), ..world }
-}
 
 impl World {
     /// As a session sees it, or as root.
@@ -95,7 +89,7 @@ fn can_is_about_all_of_the_names_and_cannot_about_each() {
 
 #[test]
 fn each_kind_of_fact_is_applied_exported_and_removed() {
-    let mut world = newest(World::of(&[]));
+    let mut world = World::of(&[]);
     let host = world.state.nodes().next().unwrap().hostname.clone();
     let file = format!(
         "grant team reader a-* until 2027-06-30T00:00:00Z\ngroup empty\ngroup team ann\nidentity ann\n\
@@ -121,7 +115,7 @@ fn each_kind_of_fact_is_applied_exported_and_removed() {
 
 #[test]
 fn an_export_plans_no_change_and_an_ended_grant_is_none() {
-    let mut world = newest(shop());
+    let mut world = shop();
     world.root([
         give("ci reader a", world.later(9).plus(5)),
         change("dev", |one| one.is_suspended = Some(true)),
@@ -136,7 +130,7 @@ fn an_export_plans_no_change_and_an_ended_grant_is_none() {
 
 #[test]
 fn a_plan_is_refused_once_access_has_changed_but_not_for_sessions_and_secrets() {
-    let mut world = newest(shop());
+    let mut world = shop();
     let plan = world.plan(None, "scope shop-db\n").unwrap();
     let apply = || Action::Access(Step::Apply(plan.batch.clone()));
     world.root([log_in("again", "dev", None), secret("more")]);
@@ -153,7 +147,7 @@ fn below_level_12_no_index_is_kept_because_older_managers_keep_none() {
 
 #[test]
 fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
-    let mut world = newest(shop());
+    let mut world = shop();
     let (all, own) = (world.export(None), world.export(Some("lead")));
     assert!(
         own.starts_with("scope shop-*\ngrant app reader shop-db\n") && !own.contains("boss"),
@@ -174,7 +168,7 @@ fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
 
 #[test]
 fn all_steps_are_judged_by_the_rights_of_before_and_happen_together() {
-    let mut world = newest(shop());
+    let mut world = shop();
     let handover = "scope shop-*\ngrant dev admin shop-*\n";
     assert!(
         world.plan(Some("lead"), handover).unwrap().notes[0].contains("no longer change access")
@@ -193,7 +187,7 @@ fn all_steps_are_judged_by_the_rights_of_before_and_happen_together() {
 
 #[test]
 fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
-    let mut world = newest(shop());
+    let mut world = shop();
     let token = Token {
         digest: AccessToken([0xab; 32]),
         until: world.later(60),
@@ -221,7 +215,7 @@ fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
 
 #[test]
 fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() {
-    let mut world = newest(World::of(&[]));
+    let mut world = World::of(&[]);
     let url = coffer_pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
     let client = Some(OidcClient {
         id: "coffer".into(),
@@ -254,7 +248,7 @@ fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() 
 
 #[test]
 fn a_plan_names_the_objects_and_leaves_out_what_is_there_already() {
-    let world = newest(shop());
+    let world = shop();
     let file = world.export(Some("lead")) + "grant app reader shop-*\ngrant dev reader shop-*\n";
     let effects = world.plan(Some("lead"), &file).unwrap().effects.listed;
     let [secrets, _configs] = effects.as_slice() else { panic!("{effects:?}") };
@@ -265,7 +259,7 @@ fn a_plan_names_the_objects_and_leaves_out_what_is_there_already() {
 
 #[test]
 fn one_apply_has_no_more_changes_than_the_audit_holds() {
-    let world = newest(World::of(&[]));
+    let world = World::of(&[]);
     let file = |count, width| {
         world.export(None)
             + &(0..count).map(|at| format!("identity a{at:0width$}\n")).collect::<Vec<_>>().concat()

@@ -9,7 +9,6 @@ use crate::access::{
     Token as AccessToken, TokenDigest as AccessDigest,
 };
 use crate::cluster::ApiRoot;
-use crate::feature::{PIPELINES, since};
 use crate::limits::{ACCESS_TOKEN_NS_MAX, PROGRAM_SESSION_NS, SESSION_NS};
 
 const CI: &str = "jwt github repository_id=1 environment=production";
@@ -17,8 +16,7 @@ const HOUR: u64 = 3_600 * SECOND;
 
 /// The pipeline `ci` is a developer, and `corp` is a provider of OIDC.
 fn world_of(bindings: &[&str]) -> World {
-    let world = World::of(bindings);
-    let mut world = World { state: rights::raised(world.state, PIPELINES), ..world };
+    let mut world = World::of(bindings);
     world.root([trust("ci", CI), give("ci developer *", FOREVER), set(corp())]);
     world
 }
@@ -239,31 +237,6 @@ fn nobody_is_put_into_a_group_of_a_provider_or_called_like_one() {
             name == "corp:ops"
         );
     }
-}
-
-#[test]
-fn nothing_that_an_older_manager_cannot_read_is_proposed_to_it() {
-    let told = [
-        give("a:b reader *", FOREVER),
-        take("a:b reader *"),
-        join("a:b", "c"),
-        join("c", "a:b"),
-        invite("a:b", "c"),
-    ];
-    let others = [
-        set(corp()),
-        unset(corp(), true),
-        trust("a", CI),
-        job("a"),
-        token("a", "t", 1),
-        show("a", "t", "::1"),
-    ];
-    for action in
-        told.into_iter().chain(others).chain([Action::Access(Step::Remove(subject("a:b")))])
-    {
-        assert_eq!(since(&action), PIPELINES, "{action:?}");
-    }
-    assert_eq!(since(&log_in("a", "a", None)), PEOPLE);
 }
 
 #[test]

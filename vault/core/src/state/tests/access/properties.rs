@@ -4,7 +4,6 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use super::files::newest;
 use super::requests::{asking, closing};
 use super::*;
 use crate::access::{Batch, Need, PolicyFile, Verdict as Closed};
@@ -45,7 +44,7 @@ fn access_action() -> impl Strategy<Value = Action> {
 
 /// A cluster that root has set up at random, with all secrets and services.
 fn world() -> impl Strategy<Value = World> {
-    let mut start = newest(World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat()));
+    let mut start = World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat());
     start.root(GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)));
     start.root([create(reading("a-web", &["a-x", "b"])), create(reading("b-web", &["B-z"]))]);
     let actions = prop::collection::vec(access_action(), 0..14);

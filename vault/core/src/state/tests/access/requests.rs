@@ -1,6 +1,5 @@
 //! Requests for a role: who may close them, and what an approval gives.
 
-use super::files::newest;
 use super::*;
 use crate::access::{Decision, Login, RequestStep, Verdict, Wanted};
 use crate::attribution::Note;
@@ -27,7 +26,7 @@ fn approving(by: &str) -> Action {
 
 /// `ci` has asked to read the shop's secrets for ten minutes.
 fn waiting() -> World {
-    let mut world = newest(shop());
+    let mut world = shop();
     world.by("ci", asking("r", "ci reader shop-*", 600)).unwrap();
     world
 }
