@@ -32,7 +32,7 @@ mod token;
 pub(crate) mod versioned;
 mod volume;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use crate::args::{
     BackupCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand, SecretCommand,

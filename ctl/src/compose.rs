@@ -13,11 +13,11 @@ mod variables;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use coffer_core::secret::Class;
 use serde_json::{Map, Value};
 
 use crate::limits::COMPOSE_BYTES_MAX;
 use crate::objects::Labels;
-use coffer_core::versioned::Class;
 use container::Beside;
 pub(crate) use given::ComposeError;
 use given::Place;

@@ -1,6 +1,6 @@
 //! `--filter` of lists that are chosen from here.
 
-use coffer_core::filter::Pairs;
+use coffer_core::state::filter::Pairs;
 
 /// A key that the list does not know. Swarm's words.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use crate::human::os_error;
 use crate::limits::{BATCH_MAX, REQUEST_BYTES_MAX};

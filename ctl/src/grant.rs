@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::num::IntErrorKind;
 
 use coffer_core::name::{VariableName, VariableNameError};
+use coffer_core::secret::Class;
 use coffer_core::service::{self, GivenFile, Grant};
-use coffer_core::versioned::Class;
 
 /// What one `--secret` asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 /// Bytes of a secret: Swarm's `< 512 000`.
 pub(crate) const SECRET_BYTES_MAX: usize = 511_999;

@@ -10,7 +10,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use zeroize::Zeroizing;
 
 use crate::plaintext::Plaintext;
-pub(crate) use coffer_core::task::TaskState;
+pub(crate) use coffer_core::service::task::TaskState;
 pub(crate) use coffer_proto::v1::{Canary, Holder, LaggingHolder};
 pub(crate) use task::{LogLine, Task};
 

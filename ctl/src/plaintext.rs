@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use crate::human::os_error;

@@ -9,7 +9,7 @@ mod text;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-use coffer_core::probe::{self, Serving as ServingFacts, Standing};
+use coffer_core::node::probe::{self, Serving as ServingFacts, Standing};
 use coffer_manager::Manager;
 use coffer_storage::watch::DiskState;
 use hyper::StatusCode;

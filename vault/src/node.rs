@@ -23,10 +23,10 @@ use coffer_agent::worker::{Word, Worker};
 use coffer_agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat};
 use coffer_audit::secret_access;
 use coffer_core::cluster::Cluster;
+use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::id::NodeId;
+use coffer_core::keys::seal::Kind;
 use coffer_core::node::{Availability, Role};
-use coffer_core::seal::Kind;
-use coffer_core::settings::SettingsChange;
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Relay;
 use coffer_manager::controllers::audit_heads::AuditHeads;
@@ -501,7 +501,7 @@ impl Daemon {
         let (cluster, own) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
             let secret = manager.open_own(&cluster, kind)?;
-            let secret = secret.expose().try_into().map_err(|_| coffer_core::seal::OpenError);
+            let secret = secret.expose().try_into().map_err(|_| coffer_core::keys::seal::OpenError);
             let secret = TokenSecret::new(secret.map_err(ValueError::from)?);
             let root = RootDigest::of(&cluster.root_certificate);
             Ok(JoinToken { root, secret }.to_text())

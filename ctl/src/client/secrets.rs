@@ -5,7 +5,7 @@
 
 use std::num::{NonZeroU32, NonZeroU64};
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use coffer_proto::bound::Bounded;
 use coffer_proto::codec::MessageCodec;
 use coffer_proto::v1;

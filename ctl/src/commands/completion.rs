@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use tokio::time::timeout;
 
 use crate::args::{self, Shell};

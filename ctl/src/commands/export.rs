@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 
 use age::{Encryptor, Recipient, x25519};
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use crate::args::ExportArgs;
 use crate::client::{Client, ReadSecret};

@@ -15,7 +15,7 @@ mod server;
 mod target;
 mod vault;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use crate::args::ImportCommand;

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use crate::args::{ExternalCa, RootArgs};
 use crate::client::Client;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 

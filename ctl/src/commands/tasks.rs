@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use coffer_core::filter::Pairs;
 use coffer_core::service::Word;
+use coffer_core::state::filter::Pairs;
 use coffer_service_spec::Service;
 
 use crate::args::TaskListArgs;

@@ -15,7 +15,7 @@ mod wait;
 
 use std::path::Path;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use self::change::Sure;
 use crate::args::{CreateArgs, ListArgs, ValueCommand};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
+use coffer_core::service::volume::{VOLUME_COMMAND, VOLUME_LABEL};
 use coffer_core::service::{Mode, Placement, ServiceSpec, TaskSpec, UpdateRules};
-use coffer_core::versioned::Class;
-use coffer_core::volume::{VOLUME_COMMAND, VOLUME_LABEL};
 use coffer_service_spec::Service;
 
 use crate::args::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};

@@ -28,7 +28,7 @@ pub(crate) enum ComposeError {
     #[error("{path} is external: it cannot have {key} here")]
     External { path: String, key: &'static str },
     #[error("{path}: there is no {class} {name} in the file's {class}s")]
-    Undefined { path: String, class: coffer_core::versioned::Class, name: String },
+    Undefined { path: String, class: coffer_core::secret::Class, name: String },
     #[error("{path}: {reason}")]
     Refused { path: String, reason: String },
 }

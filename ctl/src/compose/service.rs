@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
 use coffer_core::service::{
     Follow, Health, Hostname, Placement, RestartCondition, RestartPolicy, ServiceSpec, Signal,
     Start, Stop, TaskSpec, UpdateRules, Workdir,
 };
-use coffer_core::versioned::Class;
 
 use super::given::{ComposeError, Place};
 use super::{Around, Beside, StackValue, checked_labels, container};

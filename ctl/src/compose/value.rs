@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use super::given::{ComposeError, Place};

@@ -1,6 +1,6 @@
 //! Tasks, as the daemon's answers say them.
 
-use coffer_core::task::{ContainerStatus, TaskState};
+use coffer_core::service::task::{ContainerStatus, TaskState};
 
 pub(crate) struct Task {
     pub(crate) id: String,

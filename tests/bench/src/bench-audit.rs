@@ -16,8 +16,8 @@ use coffer_audit::{Record, Settings};
 use coffer_manager::Files;
 use coffer_storage::log::LogKey;
 use coffer_core::access::Call;
-use coffer_core::attribution::Attribution;
-use coffer_core::command::Actor;
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::state::command::Actor;
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::access::{JwtLogin, Network, PolicyFile};
-use coffer_core::assignment::Facts;
 use coffer_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target};
+use coffer_core::service::assignment::Facts;
 use coffer_core::template::{Asked, Effort, Subject, Template};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
@@ -69,7 +69,7 @@ pub fn audit(data: &[u8]) {
         assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
     }
     let (line, key) =
-        (String::from_utf8_lossy(data), coffer_core::seal::Plaintext::new(vec![7; 32]));
+        (String::from_utf8_lossy(data), coffer_core::keys::seal::Plaintext::new(vec![7; 32]));
     assert!(coffer_core::audit::Checkpoint::parse(&line, &key).is_err());
 }
 

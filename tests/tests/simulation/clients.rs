@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::request::RequestId;
-use coffer_core::seal::Plaintext;
-use coffer_core::versioned::{Class, VersionLimit};
+use coffer_core::secret::{Class, VersionLimit};
+use coffer_core::state::request::RequestId;
 use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
 

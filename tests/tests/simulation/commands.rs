@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
-use coffer_core::settings::SettingsChange;
 use coffer_daemon::node::port::Addresses;
 use coffer_daemon::node::{Daemon, NodeChange};
 use coffer_manager::{Locked, RequestContext, RootWanted};

@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coffer_core::command::Action;
-use coffer_core::seal::Epoch;
+use coffer_core::keys::seal::Epoch;
+use coffer_core::state::command::{Action, KeysAction};
 use turmoil::{Builder, Sim};
 
 use crate::clients::{self, KEYS};
@@ -217,7 +217,7 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
     let Some(node) = stage().nodes().find(is_follower) else { return };
     let proposal = task::call(node, u64::from(u16::MAX), async |daemon| {
         let manager = daemon.manager().map_err(node::chain)?;
-        let unknown = Action::UseEpoch(Epoch(u32::MAX).into());
+        let unknown = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
         manager.act(unknown).await.map(drop).map_err(node::chain)
     });
     if world.finish(WHOLE_WITHIN, proposal) == Some(Ok(())) {

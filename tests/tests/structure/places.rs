@@ -9,18 +9,18 @@ const EDGES: &[&str] = &[
     "proto/",
     "vault/src/api.rs",
     "vault/src/api/",
-    "vault/src/client/",
-    "vault/src/agent/assignments.rs",
-    "vault/src/agent/handed_over_task.rs",
-    "vault/src/agent/log_output.rs",
-    "vault/src/agent/session.rs",
-    "vault/src/runner/",
-    "vault/src/supervisor/",
-    "vault/src/raft/network.rs",
-    "vault/src/raft/network/",
-    "vault/src/raft/codec.rs",
-    "vault/src/raft/codec/",
-    "vault/src/raft/machine.rs",
+    "vault/manager/src/client/",
+    "vault/agent/src/assignments.rs",
+    "vault/agent/src/handed_over_task.rs",
+    "vault/agent/src/log_output.rs",
+    "vault/agent/src/session.rs",
+    "vault/runner/src/",
+    "vault/runner/src/supervisor/",
+    "vault/raft/src/network.rs",
+    "vault/raft/src/network/",
+    "vault/raft/src/codec.rs",
+    "vault/raft/src/codec/",
+    "vault/raft/src/machine.rs",
     "ctl/src/client.rs",
     "ctl/src/client/",
     "ctl/src/codec.rs",
@@ -145,28 +145,28 @@ fn unsafe_code_is_in_one_package_of_the_product_alone() {
 #[test]
 fn the_clock_is_read_in_one_place_of_each_program() {
     let call = ["SystemTime", "now"].join("::");
-    let places = ["vault/src/os/clock.rs", "ctl/src/clock.rs"];
+    let places = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
     assert_none("clocks", named_outside(&places, |_, line| line.contains(&call)));
 }
 
 #[test]
 fn consensus_is_named_in_one_module_alone() {
     let is_named = |_: &File, line: &str| has_word(line, "openraft");
-    let places = ["vault/src/raft.rs", "vault/src/raft/"];
-    assert_none("only vault/src/raft names openraft", named_outside(&places, is_named));
+    let places = ["vault/raft/src/lib.rs", "vault/raft/src/"];
+    assert_none("only vault/raft/src names openraft", named_outside(&places, is_named));
 }
 
 #[test]
 fn randomness_is_drawn_in_one_place() {
     let call = ["SystemRandom", "new"].join("::");
-    let places = ["vault/src/os/entropy.rs", "ctl/src/chance.rs"];
+    let places = ["vault/os/src/entropy.rs", "ctl/src/chance.rs"];
     let drawn = named_by_product_outside(&places, |line| line.contains(&call));
     assert_none("each program draws randomness in one file", drawn);
 }
 
 #[test]
 fn nix_is_used_only_where_rustix_has_no_call() {
-    let allowed = ["vault/src/os/address.rs", "vault/src/agent/volumes/observer.rs"];
+    let allowed = ["vault/os/src/address.rs", "vault/agent/src/volumes/observer.rs"];
     let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
     let named = named.into_iter().filter(|line| !line.contains("unix::"));
     assert_none("nix is only for interface addresses and fanotify", named.collect());

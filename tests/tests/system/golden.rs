@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use coffer_core::versioned::{Class, Versioned};
+use coffer_core::secret::{Class, Versioned};
 use coffer_manager::{Limits, Manager};
 use coffer_os::disk_space::Space;
 use coffer_storage::log;

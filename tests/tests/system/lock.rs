@@ -9,7 +9,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use coffer_core::unlock::UnlockKey;
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::diskkey::{self, DiskKey};
 use coffer_tests::wait::PATIENCE;
 use coffer_tests::{Node, Run, wait_until};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use coffer_core::assignment::{Assignment, Facts, ValueKey};
-use coffer_core::command::TaskReport;
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
-use coffer_core::task::TaskState;
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::{Assignment, Facts, ValueKey};
+use coffer_core::service::task::TaskState;
+use coffer_core::service::volume::VolumeReport;
+use coffer_core::state::command::TaskReport;
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::Class;
-use coffer_core::volume::VolumeReport;
 use coffer_manager::client::wire::{nanos_of, port_to};
 use coffer_memory::Guarded;
 use coffer_proto::swarmkit::assignment::Item;

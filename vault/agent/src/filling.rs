@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::env::consts::{ARCH, OS};
 use std::sync::Arc;
 
-use coffer_core::assignment::Facts;
 use coffer_core::id::TaskId;
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::Facts;
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::{self, Asked, Effort, Subject, Template, TemplateError};
-use coffer_core::versioned::Class;
 use coffer_memory::{GuardError, Guarded};
 use coffer_os::simulation::blocking_or_never;
 use ring::digest::{Context, SHA256};
@@ -185,9 +185,9 @@ mod tests {
     use coffer_core::id::{ObjectId, ServiceId};
     use coffer_core::labels::Labels;
     use coffer_core::name::{SecretName, Target};
+    use coffer_core::secret::{VersionLabel, VersionRef};
     use coffer_core::service::Purpose;
     use coffer_core::time::Timestamp;
-    use coffer_core::versioned::{VersionLabel, VersionRef};
 
     use super::*;
 

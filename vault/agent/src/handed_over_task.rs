@@ -7,13 +7,13 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-use coffer_core::assignment::{Facts, ValueKey};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::{Facts, ValueKey};
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::Effort;
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::Class;
 use coffer_fusefs::{Alone, PidNamespace, SubtreeId};
 use coffer_memory::{Guarded, unseen};
 use coffer_proto::processes as wire;

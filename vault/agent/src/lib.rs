@@ -33,10 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use coffer_core::assignment::{Assignment, Facts};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::service::TaskSpec;
-use coffer_core::task::TaskState;
+use coffer_core::service::assignment::{Assignment, Facts};
+use coffer_core::service::task::TaskState;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, NetworkPool};
 use tokio::sync::watch;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::{Action, TaskReport};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
-use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
-use coffer_core::volume::VolumeReport;
+use coffer_core::service::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::service::volume::VolumeReport;
+use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_manager::{CallError, Manager};
 use coffer_os::clock;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -111,7 +111,8 @@ impl Seat {
     async fn report(&self, reports: Vec<TaskReport>) -> Result<(), String> {
         match self {
             Self::Manager(manager) => {
-                let action = Action::ReportTasks(manager.node_id(), reports);
+                let action =
+                    Action::Service(ServiceAction::ReportTasks(manager.node_id(), reports));
                 manager.act(action).await.map(drop).map_err(|error| error.to_string())
             }
             Self::Worker(worker) => worker.assigned().report(&reports).await,

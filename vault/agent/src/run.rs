@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::assignment::{Assignment, Facts};
 use coffer_core::id::TaskId;
+use coffer_core::service::assignment::{Assignment, Facts};
+use coffer_core::service::task::{ContainerStatus, TaskState};
 use coffer_core::service::{Health, Stop, TaskSpec};
-use coffer_core::task::{ContainerStatus, TaskState};
 use coffer_runner::output::Stream;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{RunningTask, StopHandle, TaskExit, Ties};

@@ -1,7 +1,7 @@
 //! Why a task does not start.
 
+use coffer_core::secret::Class;
 use coffer_core::service::{ContainerError, SpecError};
-use coffer_core::versioned::Class;
 use coffer_fusefs::FileNameError;
 use coffer_manager::ValueError;
 use coffer_runner::{BridgeError, LaunchError, LimitError};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::assignment::Facts;
+use coffer_core::service::assignment::Facts;
+use coffer_core::service::volume::VOLUME_LABEL;
 use coffer_core::service::{Delivery, Follow, Signal};
-use coffer_core::volume::VOLUME_LABEL;
 use coffer_os::error_chain::chain;
 
 use super::budget::{files_cost, task_cost};

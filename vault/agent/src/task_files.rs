@@ -1,8 +1,8 @@
 //! Which files a task has: their names, owners and content, made of what it was granted. `delivery` brings them
 //! into the task.
 
+use coffer_core::secret::Class;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
-use coffer_core::versioned::Class;
 use coffer_fusefs::{File, FileName, Inside};
 
 use super::delivery::{DeliveredDirectory, ReplaceError};
@@ -145,8 +145,8 @@ fn file(
 mod tests {
     use coffer_core::id::ObjectId;
     use coffer_core::name::{SecretName, Target};
+    use coffer_core::secret::{VersionLabel, VersionRef};
     use coffer_core::service::Purpose;
-    use coffer_core::versioned::{VersionLabel, VersionRef};
 
     use super::*;
 

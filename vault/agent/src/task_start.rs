@@ -5,11 +5,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use coffer_core::assignment::Assignment;
+use coffer_core::service::assignment::Assignment;
+use coffer_core::service::task::ContainerStatus;
 use coffer_core::service::{
     ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, TaskSpec,
 };
-use coffer_core::task::ContainerStatus;
 use coffer_fusefs::{Inside, PidNamespace};
 use coffer_runner::{
     Container, ContainerSpec, LaunchSpec, RunningTask, SecretVariable, TaskMounts, TaskUser,

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_core::assignment::{Assignment, ValueKey};
 use coffer_core::service::Grant;
-use coffer_core::task::Held;
+use coffer_core::service::assignment::{Assignment, ValueKey};
+use coffer_core::service::task::Held;
 
 use super::run_error::RunError;
 use super::work::{Value, Values};

@@ -26,7 +26,7 @@ use std::{fs, io};
 use coffer_audit::secret_access::{OpenLog, What};
 use coffer_core::id::TaskId;
 use coffer_core::name::ServiceName;
-use coffer_core::task::Held;
+use coffer_core::service::task::Held;
 use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
 use coffer_os::clock;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_core::assignment::{Assignments, ValueKey};
+use coffer_core::service::assignment::{Assignments, ValueKey};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, ValueError};

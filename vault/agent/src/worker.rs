@@ -15,7 +15,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::{
     HEALTH_READ_TIMEOUT, RENEW_LOOK_EVERY, RENEW_RETRY, SESSION_RETRY_FIRST,
 };
-use coffer_core::manager_list::{ListedManager, Remembered};
+use coffer_core::node::manager_list::{ListedManager, Remembered};
 use coffer_core::node::{Availability, Role};
 use coffer_manager::client::certificate::certify;
 use coffer_manager::manager_poll::Asker;

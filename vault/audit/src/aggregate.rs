@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::attribution::Note;
 use coffer_core::audit::Log;
-use coffer_core::places::LimitKey;
+use coffer_core::audit::attribution::Note;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
 use tonic::Code;
 
@@ -96,7 +96,7 @@ impl Aggregator {
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::command::Actor;
+    use coffer_core::state::command::Actor;
     use coffer_core::time::Timestamp;
 
     use super::*;

@@ -26,11 +26,11 @@ use std::sync::atomic::AtomicBool;
 use std::thread::JoinHandle;
 
 use coffer_core::access::Caller;
-use coffer_core::attribution::Note;
+use coffer_core::audit::attribution::Note;
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
-use coffer_core::command::Outcome;
 use coffer_core::id::ObjectId;
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::command::Outcome;
 use coffer_os::{counted_as, fail_stop, simulation};
 use coffer_pki::issued::Record as Issued;
 use coffer_storage::log::{self, Fault, LogError, LogKey};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use coffer_core::access::{Call, Who};
-use coffer_core::attribution::{Attribution, Note};
 use coffer_core::audit::Log;
-use coffer_core::command::{Actor, ObjectKind};
+use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::state::command::{Actor, ObjectKind};
 use coffer_core::time::Timestamp;
 use coffer_pki::client::Holder;
 use coffer_pki::issued::Record as Issued;

@@ -1,8 +1,8 @@
 //! gRPC's code for each refusal, as callers are told it and the audit keeps it.
 
 use coffer_core::access::RefusalKind;
-use coffer_core::command::Refusal;
-use coffer_core::root::RootRefusal;
+use coffer_core::cluster::root::RootRefusal;
+use coffer_core::state::command::Refusal;
 use tonic::Code;
 
 /// The code.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::limits::GRANTS_MAX;
-use coffer_core::task::Held;
+use coffer_core::service::task::Held;
 use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::{Rate, TokenBucket};
 use coffer_fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coffer_core::access::Call;
-use coffer_core::attribution::Attribution;
-use coffer_core::command::Actor;
+use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
+use coffer_core::state::command::Actor;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_storage::diskkey::DiskKey;

@@ -20,6 +20,7 @@ mod role;
 mod step;
 mod token;
 mod trust;
+mod visible;
 
 pub use calls::{CALLS, Call, Caller, Who, may};
 pub use explain::RightHolder;

@@ -1,14 +1,15 @@
 //! What the cluster knows of each manager's audit log: where its chains ended when it last said so. A chain that no longer leads
 //! through that point was cut off or rewritten, and every manager can tell. The records themselves are not here.
 
+pub mod attribution;
 mod checkpoint;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::id::NodeId;
+use crate::keys::seal::Sealed;
 use crate::node::Node;
-use crate::seal::Sealed;
 use crate::time::Timestamp;
 
 pub use checkpoint::{Checkpoint, CheckpointError};
@@ -254,7 +255,7 @@ pub struct SinkFacts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Action;
+    use crate::state::command::{Action, ClusterAction};
     use crate::state::tests::create_cluster;
 
     fn day(day: u64) -> Timestamp {
@@ -295,7 +296,9 @@ mod tests {
     // Case 55.
     #[test]
     fn a_finding_outlasts_later_heads_and_neither_a_stale_report_nor_a_new_manager_makes_one() {
-        let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
+        let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
+            unreachable!()
+        };
         let (mut heads, node) = (Heads::default(), Node { raft_id: Some(1), ..first.node });
         let mut publish = |node: &Node, last, earlier| {
             heads.publish(node, DAY_SECS, &[report(1, 0, last, earlier); 3], day(1));

@@ -1,16 +1,28 @@
 //! The cluster itself: its identity, its root certificate, its join tokens' secrets and its unlock key, sealed.
 
+pub mod backups;
+pub mod certificate_log;
+pub mod clocks;
+pub mod join_token;
+pub mod pending_actions;
+pub mod recovery;
+pub mod reenrollment;
+pub mod renewal;
+pub mod root;
+pub mod settings;
+pub mod stamp;
+
 use coffer_pki::rotation::Generation;
 use coffer_pki::url::HttpsUrl;
 
 use crate::audit::Heads;
-use crate::backups::Backups;
+use crate::cluster::backups::Backups;
+use crate::cluster::root::{Change, LINKS_MAX, Roots};
+use crate::cluster::settings::{Settings, SettingsChange};
 use crate::feature::Level;
 use crate::id::{ClusterId, ObjectId};
-use crate::root::{Change, LINKS_MAX, Roots};
-use crate::seal::{Kind, SealContext, Sealed, SealedAt};
-use crate::settings::{Settings, SettingsChange};
-use crate::versioned::Meta;
+use crate::keys::seal::{Kind, SealContext, Sealed, SealedAt};
+use crate::secret::Meta;
 
 /// What all managers agree on before anything else.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,7 +243,7 @@ mod tests {
     use coffer_pki::rotation::{Manner, Options, Phase, Rotation};
 
     use super::*;
-    use crate::command::Action;
+    use crate::state::command::{Action, ClusterAction};
     use crate::state::tests::create_cluster;
 
     const OLD: Generation = Generation(1);
@@ -239,7 +251,9 @@ mod tests {
 
     /// A cluster with the root "old" and three before it; "new" comes, if it changes.
     fn cluster(change: Option<(Manner, Phase)>) -> Cluster {
-        let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
+        let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
+            unreachable!()
+        };
         let change = change.map(|(manner, phase)| {
             let (from, to) = if manner == Manner::Reversed { (NEW, OLD) } else { (OLD, NEW) };
             Box::new(Change {

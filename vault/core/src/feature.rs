@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::command::Action;
+use crate::state::command::{Action, ClusterAction, SecretAction};
 
 /// A step in what the log may hold, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,9 @@ pub fn since(
     action: &Action,
 ) -> Level {
     #[cfg(debug_assertions)]
-    if let (Some(level), Action::Update(..)) = (crate::planted::level(), action) {
+    if let (Some(level), Action::Secret(SecretAction::Update(..))) =
+        (crate::planted::level(), action)
+    {
         return Level(level);
     }
     Level::FIRST
@@ -42,7 +44,11 @@ pub fn since(
 
 /// Returns the level that a node must know to apply an action.
 pub fn needed_to_apply(action: &Action) -> Level {
-    if let Action::RaiseLevel(raise) = action { raise.level } else { since(action) }
+    if let Action::Cluster(ClusterAction::RaiseLevel(raise)) = action {
+        raise.level
+    } else {
+        since(action)
+    }
 }
 
 impl fmt::Display for Level {

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use coffer_pki::validity::Validity;
 
 use crate::audit::{Finding, Loss, SinkFacts};
-use crate::backups::Backups;
-use crate::clocks::{Difference, against_most};
+use crate::cluster::backups::Backups;
+use crate::cluster::clocks::{Difference, against_most};
 use crate::id::NodeId;
 use crate::limits::{
     BACKUPS_WANTED_AFTER_SECS, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS,
     ENGINES_NAMED_MAX, MANAGER_SILENT_MS, RESPONSIVE_MS, ROOT_WARN_SECS,
     STORED_CERTIFICATE_WARN_SECS,
 };
-use crate::peer_set::Exclusion;
-use crate::roster::Roster;
+use crate::node::membership::Roster;
+use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
 use crate::state::DeliveryTroubles;
 use crate::time::{Civil, Timestamp};

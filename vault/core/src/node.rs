@@ -1,17 +1,28 @@
 //! A node, as the cluster knows it. The record decides what a node may do.
 
+pub mod addresses;
+pub mod connection_slots;
+mod key_pin;
+pub mod listeners;
+pub mod manager_list;
+pub mod membership;
+pub mod peer_set;
+pub mod presence;
+pub mod probe;
+pub mod seat;
+
 use std::collections::BTreeMap;
 
 use coffer_pki::rotation::{Ack, Generation};
 
 use crate::feature::Level;
 use crate::id::{NodeId, TokenId};
-pub use crate::key_pin::KeyPin;
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{HOST_BYTES_MAX, MACHINE_LABEL_BYTES_MAX};
-use crate::seat::Seat;
+pub use crate::node::key_pin::KeyPin;
+use crate::node::seat::Seat;
+use crate::secret::Meta;
 use crate::time::Timestamp;
-use crate::versioned::Meta;
 
 /// Bytes of the digest that a node's key is known by: SHA-256 of its public key.
 pub const KEY_DIGEST_BYTES: usize = 32;

@@ -14,13 +14,13 @@ mod trouble;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::command::{NewTask, TaskChange};
 use crate::id::{NodeId, TaskId};
 use crate::limits::TASK_CHANGES_MAX;
 use crate::node::{Availability, Node, NodeStatus};
+use crate::service::task::{Task, TaskState};
 use crate::service::{Follow, Order, Service};
 use crate::state::State;
-use crate::task::{Task, TaskState};
+use crate::state::command::{NewTask, TaskChange};
 use crate::time::Timestamp;
 pub use job::JobProgress;
 use place::{Load, Standing, choose, standing};

@@ -1,5 +1,9 @@
 //! A service: a command or an image, how often it runs, and which secrets its tasks were granted.
 
+pub mod assignment;
+pub mod task;
+pub mod volume;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,9 +15,9 @@ use crate::limits::{
 };
 use crate::name::{Folded, Named, SecretName, ServiceName};
 use crate::node::Node;
-use crate::task::Claim;
+use crate::secret::{Class, Meta};
+use crate::service::task::Claim;
 use crate::template::{Template, TemplateError};
-use crate::versioned::{Class, Meta};
 
 mod change;
 mod container;
@@ -27,7 +31,7 @@ mod restart;
 mod signal;
 mod start;
 mod target;
-mod task;
+mod task_spec;
 mod unnamed;
 mod update;
 mod variable;
@@ -48,7 +52,7 @@ pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
 pub use start::Start;
 pub use target::PlaceError;
-pub use task::{
+pub use task_spec::{
     Delivery, Follow, GivenFile, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RunAs,
     SecretUpdate, Stop, TaskSpec, TaskSpecError, Workdir,
 };

@@ -2,35 +2,45 @@
 //!
 //! Copies share their structure: a view for a reader or a snapshot costs nothing, and writes go on.
 
+pub mod command;
+pub mod event;
+pub mod filter;
+pub mod growth;
+pub mod object_kind;
+pub mod reason;
+pub mod request;
+pub mod table;
+
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
 use crate::access::{Policy, SubjectName};
-use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
-use crate::command::{
-    Action, Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal,
-    TaskChange, TaskReport, UseEpoch,
-};
-use crate::driver::Driver;
-use crate::event::{Change, Event, EventAction};
+use crate::cluster::pending_actions::PendingActions;
+use crate::cluster::settings::SettingsChange;
 use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::keys::seal::{Epoch, KeyDigest};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
 use crate::node::Node;
-use crate::pending_actions::PendingActions;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
-use crate::request::Requests;
-use crate::seal::{Epoch, KeyDigest};
+use crate::secret::canary::CanaryOutcome;
+use crate::secret::driver::Driver;
+use crate::secret::{Class, Meta, VersionRef, Versioned};
 use crate::service::Service;
-use crate::settings::SettingsChange;
-use crate::table::Table;
-use crate::task::{Task, TaskState, TaskStatus};
+use crate::service::task::{Task, TaskState, TaskStatus};
+use crate::state::command::{
+    Applied, Command, CreateCluster, NewTask, ObjectKind, Outcome, RaiseLevel, Refusal, TaskChange,
+    TaskReport, UseEpoch,
+};
+use crate::state::event::{Change, Event, EventAction};
+use crate::state::request::Requests;
+use crate::state::table::Table;
 use crate::time::Timestamp;
-use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
 mod access;
+mod act;
 mod audit;
 mod backups;
 mod canaries;
@@ -222,75 +232,6 @@ impl State {
             event.is_by_root = is_by_root;
         }
         Applied { outcome, events: stamp.events, attribution }
-    }
-
-    fn act(&mut self, stamp: &mut Stamp, action: Action) -> Result<Outcome, Refusal> {
-        if let Action::CreateCluster(first) = action {
-            return self.create_cluster(stamp, *first);
-        }
-        if self.cluster.is_none() {
-            return Err(Refusal::NoCluster);
-        }
-        match action {
-            Action::CreateCluster(_) => Err(Refusal::ClusterExists),
-            Action::Create(class, objects) => self.create_secrets(stamp, class, objects),
-            Action::Remove(class, id) => self.remove_secret(stamp, class, id),
-            Action::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
-            Action::Activate(class, targets) => self.activate_versions(stamp, class, targets),
-            Action::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
-            Action::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
-            Action::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),
-            Action::Update(class, update) => self.update_secret(stamp, class, update),
-            Action::CreateService(id, spec) => self.create_service(stamp, id, *spec),
-            Action::UpdateService(update) => self.update_service(stamp, update),
-            Action::RollbackService(id, seen) => self.rollback_service(stamp, id, seen),
-            Action::RemoveService(id) => self.remove_service(stamp, id),
-            Action::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
-            Action::ReportTasks(node, reports) => Ok(self.report_tasks(stamp, node, reports)),
-            Action::ReportVolumes(node, report) => Ok(self.report_volumes(node, *report)),
-            Action::WantEpochAfter(epoch) => Ok(self.want_epoch_after(epoch)),
-            Action::UseEpoch(next) => {
-                self.use_epoch(next);
-                Ok(Outcome::Done)
-            }
-            Action::DropEpochsBefore(epoch) => Ok(self.drop_epochs_before(epoch)),
-            Action::Reseal(resealed) => {
-                self.reseal_all(resealed);
-                Ok(Outcome::Done)
-            }
-            Action::RaiseLevel(raise) => {
-                self.raise_level(stamp, raise);
-                Ok(Outcome::Done)
-            }
-            Action::AdmitNode(node) => self.admit_node(stamp, *node),
-            Action::RenewNode(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
-            Action::EndFormerKeys(id, pin) => self.end_former_keys(stamp, id, pin),
-            Action::PlaceManager(id, place) => self.place_manager(stamp, id, place),
-            Action::DescribeNode(id, said) => self.describe_node(stamp, id, *said),
-            Action::RequestRenewal(id) => self.request_renewal(stamp, id),
-            Action::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
-            Action::ChangeSeat(id, raft_id, change) => {
-                self.change_seat(stamp, (id, raft_id), change)
-            }
-            Action::UpdateNode(update) => self.update_node(stamp, update),
-            Action::ConfirmNode(id, known) => self.confirm_node(stamp, id, known),
-            Action::RemoveNode(id, force) => self.remove_node(stamp, id, force),
-            Action::ForceNewCluster(id) => Ok(self.force_new_cluster(stamp, id)),
-            Action::ReportNodes(reports) => Ok(self.report_nodes(stamp, reports)),
-            Action::RotateToken(role, sealed) => self.rotate_token(stamp, role, sealed),
-            Action::CreateToken(new) => self.create_token(stamp, new),
-            Action::RevokeToken(id) => self.revoke_token(stamp, id),
-            Action::SetAutolock(key) => self.set_autolock(stamp, key),
-            Action::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
-            Action::ActivateUnlockKey(key) => self.activate_unlock_key(stamp, key),
-            Action::Audit(step) => self.audit_step(step),
-            Action::Backup(step) => self.backup(stamp, step),
-            Action::Configure(change) => self.configure(stamp, change),
-            Action::Root(step) => self.root_step(stamp, step),
-            Action::Access(step) => self.change_access(&step),
-            Action::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
-            Action::Read(versions) => self.read_values(&versions),
-        }
     }
 
     fn create_cluster(

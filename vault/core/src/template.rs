@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 use crate::id::TaskId;
 use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
-use crate::task::Facts;
-use crate::versioned::Class;
+use crate::secret::Class;
+use crate::service::task::Facts;
 use parse::Node;
 use run::Run;
 use value::Value;

@@ -39,26 +39,28 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use coffer_core::state::command::KeysAction;
+
 pub use changed::Changed;
 use coffer_audit::{Audit, Audited, Settings};
 use coffer_core::access::Rights;
-use coffer_core::attribution::Note;
+use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::Cluster;
-use coffer_core::command::{Action, Actor, Command, Refusal};
+use coffer_core::cluster::renewal::Renewals;
 use coffer_core::feature::{self, LevelTooLow};
-use coffer_core::growth::NoRoom;
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, open_into};
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::LabelsError;
-use coffer_core::renewal::Renewals;
-use coffer_core::request::RequestId;
-use coffer_core::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, open_into};
+use coffer_core::secret::{Class, Version};
+use coffer_core::service::volume::VolumeInUse;
 use coffer_core::service::{ChangeError, SpecError};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, Actor, Command, Refusal};
+use coffer_core::state::growth::NoRoom;
+use coffer_core::state::request::RequestId;
 use coffer_core::template::TemplateError;
 use coffer_core::time::Timestamp;
-use coffer_core::unlock::UnlockKey;
-use coffer_core::versioned::{Class, Version};
-use coffer_core::volume::VolumeInUse;
 use coffer_memory::{GuardError, Guarded};
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
 use coffer_os::state_dir::HomeError;
@@ -73,13 +75,14 @@ use coffer_storage::node::Membership;
 use coffer_storage::seal::FileError;
 use coffer_storage::watch::Patience;
 use coffer_tls::{Dialer, Tls, TlsError};
+use parking_lot::Mutex;
+
 use controller_status::Controllers;
 use disk_lock::Locking;
 use growth::UnderWay;
 use issuer_keys::IssuerKeys;
 use meters::Meters;
 use node_sessions::Sessions;
-use parking_lot::Mutex;
 use rate_limit::RateLimits;
 use reports::Reports;
 use turns::Turns;
@@ -513,7 +516,7 @@ impl Manager {
     /// Asks for a rotation of the data key, unless one is under way. The leader does it.
     pub async fn rotate_keys(&self, context: RequestContext) -> Result<(), CallError> {
         let epoch = self.consensus.view().state.epoch();
-        self.act_for(context, Action::WantEpochAfter(epoch)).await?;
+        self.act_for(context, Action::Keys(KeysAction::WantEpochAfter(epoch))).await?;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! A manager's errors as gRPC statuses.
 
 use coffer_audit::code_of;
-use coffer_core::command::{ObjectKind, Refusal};
+use coffer_core::state::command::{ObjectKind, Refusal};
 use coffer_os::error_chain::chain;
 use coffer_raft::ProposeError;
 use tonic::{Code, Status};

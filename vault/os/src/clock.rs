@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use coffer_core::stamp::{Readings, Stamped, Stamper, Verdict};
+use coffer_core::cluster::stamp::{Readings, Stamped, Stamper, Verdict};
 use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};

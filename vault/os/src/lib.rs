@@ -22,12 +22,12 @@ pub mod systemd;
 pub mod throttle;
 
 use coffer_core::limits::HOST_BYTES_MAX;
-use coffer_core::places;
+use coffer_core::node::connection_slots;
 
 /// The user whom another one is counted as, by this host's ranges of user IDs.
 pub fn counted_as(uid: u32) -> u32 {
     let ranges = std::fs::read_to_string("/etc/subuid").unwrap_or_default();
-    places::counted_as(&ranges, uid)
+    connection_slots::counted_as(&ranges, uid)
 }
 
 /// The host's name as others take it: the kernel allows any bytes.

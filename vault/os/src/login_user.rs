@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use coffer_core::attribution::Note;
+use coffer_core::audit::attribution::Note;
 use zeroize::Zeroizing;
 
 /// Returns the name of a local caller's login user, or nothing if that is root or unknown.

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use coffer_core::listeners::in_the_way;
+use coffer_core::node::listeners::in_the_way;
 
 /// The process that listens there, and its name.
 pub fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use coffer_core::id::ClusterId;
-use coffer_core::manager_list::ListedManager;
-use coffer_core::seal::DataKey;
+use coffer_core::keys::seal::DataKey;
+use coffer_core::node::manager_list::ListedManager;
 use coffer_storage::folder::Folder;
 
 use super::CodecError;

@@ -19,13 +19,13 @@ mod token;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coffer_core::driver::DriverNameError;
 use coffer_core::feature::Level;
 use coffer_core::id::IdError;
+use coffer_core::keys::seal::KeyDigest;
 use coffer_core::labels::LabelsError;
 use coffer_core::name::{NameError, TargetError};
-use coffer_core::seal::KeyDigest;
-use coffer_core::versioned::{VersionLabelError, VersionLimitError};
+use coffer_core::secret::driver::DriverNameError;
+use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_proto::bound::{self, BoundError};
 use coffer_proto::stored;
 use coffer_service_spec::message::MessageError;

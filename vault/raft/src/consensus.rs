@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_audit::Audit;
-use coffer_core::command::{Command, Outcome};
 use coffer_core::feature::Level;
 use coffer_core::id::ClusterId;
 use coffer_core::limits::LEADER_SILENT_MS;
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::manager_list::ListedManager;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
-use coffer_core::request::RequestId;
 use coffer_core::state::State;
+use coffer_core::state::command::{Command, Outcome};
+use coffer_core::state::request::RequestId;
 use coffer_core::time::Timestamp;
 use coffer_os::clock::Stamps;
 use coffer_os::entropy;

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use coffer_core::event::Event;
 use coffer_core::limits::{EVENT_TEXT_BYTES_KEPT, EVENTS_KEPT};
+use coffer_core::state::event::Event;
 use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -130,9 +130,9 @@ impl Events {
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::command::ObjectKind;
-    use coffer_core::event::EventAction;
     use coffer_core::id::ObjectId;
+    use coffer_core::state::command::ObjectKind;
+    use coffer_core::state::event::EventAction;
 
     use super::*;
 

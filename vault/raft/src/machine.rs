@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use coffer_audit::{Audit, Removed};
-use coffer_core::attribution::Attribution;
-use coffer_core::command::{Action, Actor, Applied, Command, Outcome};
-use coffer_core::event::{Change, Event, EventAction};
+use coffer_core::audit::attribution::Attribution;
+use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
-use coffer_core::peer_set::MemberList;
-use coffer_core::pending_actions::PendingActions;
+use coffer_core::keys::seal::{DataKey, Epoch};
+use coffer_core::node::peer_set::MemberList;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{Bug, on};
-use coffer_core::seal::{DataKey, Epoch};
+use coffer_core::secret::Versioned;
+use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
+use coffer_core::state::event::{Change, Event, EventAction};
 use coffer_core::state::{COST_MAX, Restoring, State};
-use coffer_core::versioned::Versioned;
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
@@ -278,10 +278,14 @@ impl View {
     /// Applies a command, and keeps for the audit what somebody asked for.
     fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
-        let is_asked = actor.is_some() || matches!(command.action, Action::EndCanary(_));
+        let is_asked =
+            actor.is_some() || matches!(command.action, Action::Secret(SecretAction::EndCanary(_)));
         let touched = if is_asked { command.action.objects() } else { Vec::new() };
         let named_versions = command.action.versions();
-        let activates = matches!(command.action, Action::Activate(..) | Action::Rollback(..));
+        let activates = matches!(
+            command.action,
+            Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
+        );
         // The end of a canary has no caller, but counts against its author's share of the audit.
         let ended = touched.first().filter(|_| actor.is_none());
         let author = ended.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
-use coffer_core::manager_list::ListedManager;
 use coffer_core::node::KeyPin;
+use coffer_core::node::manager_list::ListedManager;
 use coffer_tls::Dialer;
 use openraft::async_runtime::{Instant, WatchReceiver};
 use openraft::error::{ClientWriteError, Fatal, RaftError};

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 
 use coffer_audit::Audit;
-use coffer_core::command::{Action, Command, Outcome};
 use coffer_core::id::{ClusterId, NodeId};
-use coffer_core::manager_list::ListedManager;
 use coffer_core::node::KeyPin;
-use coffer_core::seat::SeatChange;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::seat::SeatChange;
+use coffer_core::state::command::{Action, ClusterAction, Command, NodeAction, Outcome};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;
@@ -92,8 +92,12 @@ impl Remains {
     /// Makes the other managers workers, and gives this one a new peer key. This is part of the
     /// snapshot, so that no crash can leave the records of the old cluster in the new one.
     fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
-        let admit = Action::ChangeSeat(id, raft_id, SeatChange::Admit { replaces: None, key });
-        for action in [Action::ForceNewCluster(id), admit] {
+        let admit = Action::Node(NodeAction::ChangeSeat(
+            id,
+            raft_id,
+            SeatChange::Admit { replaces: None, key },
+        ));
+        for action in [Action::Cluster(ClusterAction::ForceNewCluster(id)), admit] {
             let command = Command { at: self.at, request: None, actor: None, action };
             if self.view.state.apply(self.last_index, command).outcome != Outcome::Done {
                 return None;

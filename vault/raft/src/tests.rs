@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_audit::Audit;
-use coffer_core::command::{Action, Command, NewObject, Outcome};
 use coffer_core::id::{ClusterId, NodeId, ObjectId};
+use coffer_core::keys::seal::Epoch;
 use coffer_core::labels::Labels;
 use coffer_core::limits::LEADER_SILENT_MS;
-use coffer_core::manager_list::ListedManager;
 use coffer_core::name::SecretName;
 use coffer_core::node::KeyPin;
-use coffer_core::seal::Epoch;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::secret::{Class, VersionLimit};
+use coffer_core::state::command::{
+    Action, ClusterAction, Command, KeysAction, NewObject, Outcome, SecretAction,
+};
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, VersionLimit};
 use coffer_os::entropy;
 use coffer_storage::diskkey::DiskKey;
 use coffer_storage::folder::{Folder, RealFolder};
@@ -101,7 +103,10 @@ fn who_watches_is_woken_for_what_runs_and_everybody_sees_all() {
     let (_log, machine) = stores(&folder).unwrap();
     let mut views = machine.views();
     let mut done = Done::default();
-    machine.apply_one(entry(1, Action::CreateCluster(Box::new(create_cluster()))), &mut done);
+    machine.apply_one(
+        entry(1, Action::Cluster(ClusterAction::Create(Box::new(create_cluster())))),
+        &mut done,
+    );
     assert!(views.has_changed().unwrap());
     let held = views.borrow_and_update().clone();
     let secret = NewObject {
@@ -113,7 +118,10 @@ fn who_watches_is_woken_for_what_runs_and_everybody_sees_all() {
         driver: None,
         sealed: sealed(1),
     };
-    machine.apply_one(entry(2, Action::Create(Class::Secret, vec![secret])), &mut done);
+    machine.apply_one(
+        entry(2, Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))),
+        &mut done,
+    );
     assert!(!views.has_changed().unwrap(), "a new secret changes nothing that runs");
     assert_eq!(views.borrow().state.secrets().len(), 1);
     assert_eq!(held.state.secrets().len(), 0, "a view that is held stays as it is");
@@ -125,7 +133,7 @@ fn a_snapshot_that_came_from_another_manager_under_a_drafts_name_is_taken_up() {
     runtime.block_on(async {
         let (one, other) = (coffer_testkit::folder(), coffer_testkit::folder());
         let (_log, mut machine) = stores(&one).unwrap();
-        let create = Action::CreateCluster(Box::new(create_cluster()));
+        let create = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
         machine.apply_one(entry(1, create), &mut Done::default());
         let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let folder = Arc::clone(&built.snapshot.folder);
@@ -190,7 +198,7 @@ fn proposals_that_come_together_are_all_answered_and_none_after_the_end() {
         consensus.lead().await.unwrap();
         let propose = |_| {
             let consensus = Arc::clone(&consensus);
-            let use_epoch = command(Action::UseEpoch(Epoch(1).into()));
+            let use_epoch = command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
             tokio::spawn(async move { consensus.propose(use_epoch).await.unwrap().0 })
         };
         let asked: Vec<_> = (0..300).map(propose).collect();
@@ -203,7 +211,8 @@ fn proposals_that_come_together_are_all_answered_and_none_after_the_end() {
         assert_eq!(indexes.len(), 300, "each has an entry of its own");
         consensus.stop().await;
         assert!(matches!(consensus.unanswered(), ProposeError::Busy), "no other one is missing");
-        let late = consensus.propose(command(Action::UseEpoch(Epoch(1).into()))).await;
+        let late =
+            consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())))).await;
         assert!(matches!(late, Err(ProposeError::Stopped)), "{late:?}");
     });
 }
@@ -224,7 +233,8 @@ fn who_asks_for_a_snapshot_while_an_older_one_is_written_gets_the_next() {
         let mut older = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut older).await.unwrap_err();
         // Raft heard what was asked before it answers this.
-        let propose = || consensus.propose(command(Action::UseEpoch(Epoch(1).into())));
+        let propose =
+            || consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))));
         propose().await.unwrap();
         let mut newer = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut newer).await.unwrap_err();
@@ -256,7 +266,9 @@ fn the_only_manager_with_a_vote_never_loses_its_majority() {
             tokio::time::sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
             let standing = consensus.standing();
             assert!(!standing.has_lost_quorum() && standing.leader.is_some(), "{standing:?}");
-            let proposed = consensus.propose(command(Action::UseEpoch(Epoch(1).into()))).await;
+            let proposed = consensus
+                .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
+                .await;
             assert!(proposed.is_ok(), "with a learner: {has_learner}: {proposed:?}");
         }
         consensus.stop().await;
@@ -295,7 +307,7 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
         let before = consensus(&folder).await;
         before.found(member(1)).await.unwrap();
         before.lead().await.unwrap();
-        let create = command(Action::CreateCluster(Box::new(create_cluster())));
+        let create = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
         before.propose(create).await.unwrap();
         let (view, term) = (before.read().await.unwrap(), before.standing().term);
         before.stop().await;
@@ -317,8 +329,10 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
             (raft_id, member(2).id.as_str())
         );
         assert!(after.standing().term > term, "a later term than any before");
-        let (index, outcome) =
-            after.propose(command(Action::UseEpoch(Epoch(1).into()))).await.unwrap();
+        let (index, outcome) = after
+            .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
+            .await
+            .unwrap();
         assert!(index > raft_id);
         assert_eq!(outcome, Outcome::Done, "the state is there");
         after.stop().await;

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use coffer_core::command::{Command, Outcome};
 use coffer_core::id::NodeId;
-use coffer_core::manager_list::ListedManager;
 use coffer_core::node::KeyPin;
-use coffer_core::peer_set::MemberList;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::peer_set::MemberList;
+use coffer_core::state::command::{Command, Outcome};
 use coffer_storage::log::Position;
 
 /// A command on its way through the log. Shown as nothing but that.

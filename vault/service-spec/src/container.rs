@@ -2,11 +2,11 @@
 //! lists.
 
 use coffer_core::labels::Labels;
+use coffer_core::service::task::ContainerStatus;
 use coffer_core::service::{
     Attachment, ContainerOptions, DnsConfig, Limits, LogDriver, Mount, Network, Port, Privileges,
     Protocol, Reserved, Source, TaskSpec, Ulimit, Volume, Word,
 };
-use coffer_core::task::ContainerStatus;
 use coffer_proto::spec;
 use serde_json::{Map, Value, json};
 

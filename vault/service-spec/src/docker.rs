@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::name::{ServiceName, VariableName};
+use coffer_core::secret::{Class, VersionLabel, VersionRef};
 use coffer_core::service::{
     Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Mode, Order,
     PERMILLE, Placement, Platform, Progress, RestartCondition, RestartPolicy, SecretUpdate,
     ServiceSpec, Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, VersionLabel, VersionRef};
 use serde_json::{Value, json};
 
 use crate::container;

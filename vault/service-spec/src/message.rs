@@ -5,13 +5,13 @@ use std::sync::Arc;
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
+use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::{
     Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Limits, Mode, Order,
     Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
     TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, VersionRef};
 use coffer_proto::{bound, spec};
 use prost::Message;
 

@@ -3,8 +3,8 @@
 use coffer_core::id::IdError;
 use coffer_core::labels::LabelsError;
 use coffer_core::name::{NameError, TargetError, VariableNameError};
+use coffer_core::secret::VersionLabelError;
 use coffer_core::service::{ImageError, PlacementError, TaskSpecError, Word};
-use coffer_core::versioned::VersionLabelError;
 use coffer_proto::bound::BoundError;
 
 /// What is wrong with it.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use coffer_core::access::{
     AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who,
 };
-use coffer_core::command::Actor;
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
+use coffer_core::state::command::Actor;
 use coffer_manager::Manager;
 use coffer_raft::{Freshness, View};
 use futures_util::{Stream, StreamExt as _, stream};

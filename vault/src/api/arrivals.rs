@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use coffer_core::access::Caller;
-use coffer_core::addresses::{KnownAddresses, Origin, Rank, Route};
 use coffer_core::id::NodeId;
 use coffer_core::limits::{
     MANAGER_CONNECTIONS_MAX, MANAGER_HANDSHAKES_MAX, NODE_CONNECTIONS_MAX,
     NODE_HANDSHAKES_EACH_MAX, NODE_HANDSHAKES_MAX, STRANGER_HANDSHAKES_MAX, STRANGERS_MAX,
 };
-use coffer_core::places::{LimitKey, Share};
+use coffer_core::node::addresses::{KnownAddresses, Origin, Rank, Route};
+use coffer_core::node::connection_slots::{LimitKey, Share};
 use coffer_core::state::State;
 use parking_lot::Mutex;
 

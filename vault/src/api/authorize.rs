@@ -8,11 +8,11 @@ use std::task::{Context, Poll};
 
 use coffer_audit::{Called, Record};
 use coffer_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
-use coffer_core::attribution::{Attribution, Note};
-use coffer_core::command::Actor;
+use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::command::Actor;
 use coffer_os::clock;
 use coffer_raft::{Freshness, one_call};
 use tokio::runtime::Handle;

@@ -12,7 +12,7 @@ use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, CALL_KIB, REQUEST_BYTES_MAX, STRANGER_MESSAGE_BYTES_MAX,
 };
 use coffer_core::node::KeyPin;
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
@@ -200,13 +200,13 @@ fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: 
 #[cfg(test)]
 mod tests {
     use coffer_core::access::CALLS;
+    use coffer_core::cluster::root::NodeTrust;
     use coffer_core::feature::Level;
     use coffer_core::labels::Labels;
     use coffer_core::node::{Availability, Machine, Node, NodeStatus, Role};
-    use coffer_core::root::NodeTrust;
+    use coffer_core::secret::Meta;
     use coffer_core::state::Restoring;
     use coffer_core::time::Timestamp;
-    use coffer_core::versioned::Meta;
     use coffer_pki::public::KeyDigest;
 
     use super::*;
@@ -235,7 +235,7 @@ mod tests {
             labels: Labels::default(),
             status: NodeStatus::Ready,
             raft_id: (role == Role::Manager).then_some(n.into()),
-            seat: coffer_core::seat::Seat::default(),
+            seat: coffer_core::node::seat::Seat::default(),
             pins: pins.iter().map(|pin| KeyPin([*pin; 32])).collect(),
             certificate: String::new(),
             certificate_end_secs: 0,

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::Caller;
-use coffer_core::addresses::Rank;
-use coffer_core::command::Action;
 use coffer_core::id::NodeId;
 use coffer_core::limits::STRANGER_STAYS_MAX;
 use coffer_core::node::KeyPin;
+use coffer_core::node::addresses::Rank;
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Manager;
 use coffer_manager::own_certificate::in_use;
 use coffer_os::clock;
@@ -157,7 +157,7 @@ impl Open {
 /// Whoever has a copy of a node's old key can do nothing with it from then on. What fails is found again at the next look.
 async fn end_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
-        if let Err(error) = manager.act(Action::EndFormerKeys(id, pin)).await {
+        if let Err(error) = manager.act(Action::Node(NodeAction::EndFormerKeys(id, pin))).await {
             tracing::debug!(%id, %error, "the former keys of a node stay for now");
         }
     }

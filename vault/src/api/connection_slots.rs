@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use coffer_core::places::{LimitKey, Places, Share};
+use coffer_core::node::connection_slots::{LimitKey, Places, Share};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

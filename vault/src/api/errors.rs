@@ -1,6 +1,6 @@
 //! The daemon's errors as gRPC statuses. Those of a manager are in `coffer_manager::status`.
 
-use coffer_core::command::Refusal;
+use coffer_core::state::command::Refusal;
 use coffer_manager::recovery::backup::{OpenError, SaveError};
 use coffer_manager::recovery::restore::RestoreError;
 pub(super) use coffer_manager::status::{of_manager_call, of_refusal};

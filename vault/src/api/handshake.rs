@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coffer_core::addresses::{Rank, Route, is_a_nodes};
 use coffer_core::limits::HANDSHAKE_MS_MAX;
-use coffer_core::places::LimitKey;
+use coffer_core::node::addresses::{Rank, Route, is_a_nodes};
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_os::clock;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::simulation::Wire;

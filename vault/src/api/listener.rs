@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use coffer_core::places::{LimitKey, Share};
+use coffer_core::node::connection_slots::{LimitKey, Share};
 use coffer_os::{counted_as, login_user};
 use coffer_pki::client::Holder;
 use coffer_pki::public::KeyDigest;

@@ -4,8 +4,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use coffer_core::addresses::Rank;
 use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX};
+use coffer_core::node::addresses::Rank;
 use coffer_tls::cork::Corked;
 use coffer_tls::peer::Proven;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

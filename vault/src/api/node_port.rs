@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::addresses::{Rank, Route};
 use coffer_core::limits::{
     MANAGER_HANDSHAKES_MAX, NODE_HANDSHAKES_MAX, PEER_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     STRANGER_HANDSHAKES_MAX, STRANGER_MESSAGE_BYTES_MAX,
 };
+use coffer_core::node::addresses::{Rank, Route};
 use coffer_manager::Manager;
 use coffer_os::simulation::Port;
 use coffer_proto::swarmkit::ca_server::CaServer;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_os::pace::Pace;
 use coffer_os::per_key::PerKey;
 use hyper::body::{Body as _, Frame};

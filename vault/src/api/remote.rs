@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::places::{LimitKey, Share};
+use coffer_core::node::connection_slots::{LimitKey, Share};
 use coffer_manager::client_certificates::ApiPort;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;

@@ -1,15 +1,15 @@
 //! A request that does not read as what it should be.
 
-use coffer_core::driver::DriverNameError;
-use coffer_core::filter::FilterError;
 use coffer_core::id::IdError;
+use coffer_core::keys::seal::ValueSizeError;
 use coffer_core::labels::LabelsError;
 use coffer_core::limits::BATCH_MAX;
 use coffer_core::name::{NameError, TargetError};
-use coffer_core::seal::ValueSizeError;
+use coffer_core::secret::driver::DriverNameError;
+use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_core::service::SpecError;
+use coffer_core::state::filter::FilterError;
 use coffer_core::template::{DriverError, TemplateError};
-use coffer_core::versioned::{VersionLabelError, VersionLimitError};
 use coffer_service_spec::message::MessageError;
 
 /// What is wrong with it.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_core::clocks::Difference;
+use coffer_core::cluster::clocks::Difference;
 use coffer_core::health::{Facts, ManagerFacts, Warning};
 use coffer_core::id::NodeId;
+use coffer_core::node::membership::Roster;
 use coffer_core::node::{Node, NodeStatus};
-use coffer_core::roster::Roster;
 use coffer_core::schedule::{ServiceTroubles, troubles};
 use coffer_core::state::{DeliveryTroubles, State};
 use coffer_manager::Manager;

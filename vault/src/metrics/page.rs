@@ -6,7 +6,7 @@ use std::sync::Arc;
 use coffer_core::feature::Level;
 use coffer_core::health::warnings;
 use coffer_core::node::NodeStatus;
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use coffer_manager::Manager;
 use coffer_storage::watch::DiskState;
 

@@ -1,9 +1,9 @@
 //! What this node says of itself: as a worker when it comes, as a manager where it is.
 
-use coffer_core::command::ManagerPlace;
 use coffer_core::feature::Level;
 use coffer_core::labels::Labels;
 use coffer_core::node::{Described, Machine};
+use coffer_core::state::command::ManagerPlace;
 use coffer_os::hostname;
 
 use super::Daemon;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_core::node::peer_set::{Exclusion, ProbeReply, exclusion};
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, ManagerError, recovery};
 use tokio::time::{Instant, sleep};

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
-use coffer_core::command::ManagerPlace;
 use coffer_core::id::{ClusterId, IdError, NodeId};
 use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
-use coffer_core::manager_list::{ListedManager, Remembered};
 use coffer_core::node::Availability;
+use coffer_core::node::manager_list::{ListedManager, Remembered};
+use coffer_core::state::command::ManagerPlace;
 use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_manager::manager_poll::Asker;
 use coffer_manager::own_certificate::RenewError;

@@ -5,11 +5,11 @@ use std::io;
 use std::time::Duration;
 
 use coffer_agent::worker::Word;
-use coffer_core::command::{Action, NodeUpdate, Refusal};
 use coffer_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
+use coffer_core::node::membership::{Obstacle, has_majority};
+use coffer_core::node::peer_set::ProbeReply;
 use coffer_core::node::{NodeStatus, Role};
-use coffer_core::peer_set::ProbeReply;
-use coffer_core::roster::{Obstacle, has_majority};
+use coffer_core::state::command::{Action, NodeAction, NodeUpdate, Refusal};
 use coffer_manager::{CLUSTER, DRAFT, Manager};
 use coffer_storage::home;
 use tokio::time::{sleep, timeout};
@@ -180,12 +180,12 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
         }
     }
     let update = NodeUpdate { id, expected: None, role, availability: None, labels: None };
-    while let Err(error) = manager.act(Action::UpdateNode(update.clone())).await {
+    while let Err(error) = manager.act(Action::Node(NodeAction::Update(update.clone()))).await {
         tracing::debug!(%error, "cannot request this manager's demotion yet");
         sleep(CHECK_EVERY).await;
     }
     // If the demotion overtakes this, the node counts as down once it has missed its heartbeats.
-    let down = manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)]));
+    let down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
     timeout(REPORT_PATIENCE, down).await.ok();
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use coffer_audit::Called;
+use coffer_core::keys::unlock::{KeyTextError, UnlockKey};
 use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
-use coffer_core::unlock::{KeyTextError, UnlockKey};
 use coffer_manager::{Manager, ManagerError};
 use coffer_storage::diskkey::DiskKeyError;
 use parking_lot::Mutex;

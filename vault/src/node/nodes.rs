@@ -1,9 +1,9 @@
 //! What an operator does to nodes.
 
-use coffer_core::command::{Action, NodeUpdate, Refusal};
 use coffer_core::labels::Labels;
+use coffer_core::node::seat::Demotion;
 use coffer_core::node::{Availability, Node, Role};
-use coffer_core::seat::Demotion;
+use coffer_core::state::command::{Action, NodeAction, NodeUpdate, Refusal};
 use coffer_manager::{Changed, RequestContext};
 
 use super::roles::RoleChange;
@@ -33,7 +33,7 @@ impl Daemon {
         for tries_left in (0..TRIES).rev() {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
-            let update = Action::UpdateNode(update(node, &change)?);
+            let update = Action::Node(NodeAction::Update(update(node, &change)?));
             let (id, name, raft_id) = (node.id, node.name().to_owned(), node.raft_id);
             let awaited = |role, index| RoleChange { id, name, index, raft_id, role };
             let may_try = change.expected.is_none() && context.request.is_none() && tries_left > 0;
@@ -93,7 +93,7 @@ impl Daemon {
         let (manager, view) = self.view().await?;
         let found = view.state.find_node(reference);
         let id = found.map_err(coffer_manager::CallError::from)?.id;
-        Ok(manager.act_for(context, Action::RemoveNode(id, is_forced)).await?)
+        Ok(manager.act_for(context, Action::Node(NodeAction::Remove(id, is_forced))).await?)
     }
 }
 

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use coffer_core::id::NodeId;
+use coffer_core::node::membership::Obstacle;
 use coffer_core::node::{NodeStatus, Role};
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
-use coffer_core::roster::Obstacle;
 use coffer_manager::Manager;
 use coffer_pki::leaf;
 use tokio::time::{Instant, sleep};

@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
+use coffer_core::keys::seal::wipe_stack;
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::DISK_KEYS_MAX;
-use coffer_core::seal::wipe_stack;
-use coffer_core::unlock::UnlockKey;
 use coffer_memory::{GuardError, Guarded};
 use parking_lot::Mutex;
 use ring::digest;

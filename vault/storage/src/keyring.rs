@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
+use coffer_core::keys::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
 use coffer_memory::{GuardError, Guarded};
 use ring::hmac;
 use zeroize::Zeroizing;

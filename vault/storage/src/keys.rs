@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use coffer_core::keys::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
-use coffer_core::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
 use coffer_memory::GuardError;
 use coffer_os::entropy;
 use parking_lot::{Mutex, RwLock};

@@ -1,12 +1,12 @@
 //! The managers that a node knows by their keys: what a worker trusts, and what a new manager
 //! falls back on if it is demoted before it has the log.
 //!
-//! Body of the file: two lists, those whom the node obeys and those whose word counts (`coffer_core::manager_list`). A
+//! Body of the file: two lists, those whom the node obeys and those whose word counts (`coffer_core::node::manager_list`). A
 //! list is count u16, then for each manager node ID 25 | Raft ID u64 | address as length u8 and bytes | count u8 of
 //! keys, 32 bytes each.
 
 use coffer_core::id::NodeId;
-use coffer_core::manager_list::{ListedManager, Remembered};
+use coffer_core::node::manager_list::{ListedManager, Remembered};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin};
 
 use super::seal::{FileError, Form, open_file, seal_file};

@@ -5,7 +5,7 @@
 //! the manager joined with.
 
 use coffer_core::node::KeyPin;
-use coffer_core::peer_set::MemberList;
+use coffer_core::node::peer_set::MemberList;
 use coffer_os::entropy;
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
 use coffer_pki::public::KeyDigest;
@@ -114,7 +114,7 @@ impl PeerKeys {
 #[cfg(test)]
 mod tests {
     use coffer_core::id::{ClusterId, NodeId};
-    use coffer_core::manager_list::ListedManager;
+    use coffer_core::node::manager_list::ListedManager;
     use static_assertions::assert_not_impl_any;
 
     use super::*;

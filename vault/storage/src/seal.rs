@@ -7,7 +7,7 @@
 
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
-use coffer_core::seal::wipe_stack;
+use coffer_core::keys::seal::wipe_stack;
 use zeroize::Zeroizing;
 
 const HEAD_BYTES: usize = 16;

@@ -12,7 +12,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use coffer_core::id::ClusterId;
-use coffer_core::seal::{DataKey, Epoch};
+use coffer_core::keys::seal::{DataKey, Epoch};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 

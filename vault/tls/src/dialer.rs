@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use coffer_core::id::NodeId;
-use coffer_core::manager_list::ListedManager;
 use coffer_core::node::KeyPin;
-use coffer_core::peer_set::PeerSet;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::peer_set::PeerSet;
 use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -236,7 +236,7 @@ async fn handshake(
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::peer_set::MemberList;
+    use coffer_core::node::peer_set::MemberList;
 
     use super::*;
 

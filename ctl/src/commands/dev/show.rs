@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
 use coffer_core::service::{GivenFile, Grant, ServiceSpec, TaskSpec};
-use coffer_core::versioned::Class;
 use tokio::time::{Instant, sleep};
 
 use crate::args::SwarmSettingsArgs;

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use coffer_core::listeners::in_the_way;
+use coffer_core::node::listeners::in_the_way;
 use rustix::fs::AtFlags;
 use rustix::io::Errno;
 use rustix::process::Resource;

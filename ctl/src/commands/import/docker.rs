@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::engine::{Engine, Listed};
 use super::one_time_service::{OneTimeService, ServiceError};

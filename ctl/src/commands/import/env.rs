@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::dotenv::{self, DotenvError, Variable};
 use super::target::{Found, Target};

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::time::Duration;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use hyper::{Method, StatusCode};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::objects::Labels;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::name::{Folded, SecretName};
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use zeroize::Zeroizing;

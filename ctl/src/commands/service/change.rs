@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use coffer_core::labels::Labels;
 use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
 use coffer_core::service::{
     Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, name_for_unnamed,
 };
-use coffer_core::versioned::Class;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
 use crate::client::{CallError, Client, Refusal};

@@ -1,9 +1,9 @@
 //! `coffer service inspect --pretty`: a service as people read it, and how its last update went.
 
+use coffer_core::secret::Class;
 use coffer_core::service::{
     Cause, Grant, Limits, Placement, Port, Progress, TaskSpec, Update, Word,
 };
-use coffer_core::versioned::Class;
 use coffer_service_spec::Service;
 
 use super::started;

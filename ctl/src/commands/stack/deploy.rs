@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coffer_core::id::ObjectId;
+use coffer_core::secret::Class;
 use coffer_core::service::{ACROSS_NODES, TaskSpec};
-use coffer_core::versioned::Class;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 

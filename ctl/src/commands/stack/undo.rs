@@ -3,7 +3,7 @@
 //! Only what the cluster confirmed is noted, and only what is still as the deploy left it is taken back: somebody else may
 //! have been at work meanwhile.
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use coffer_service_spec::Service;
 
 use crate::client::{CallError, Client, Refusal};

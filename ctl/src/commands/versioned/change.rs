@@ -5,7 +5,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
 use super::{VersionedError, confirm};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
 use coffer_core::name::SecretName;
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use super::rotate;

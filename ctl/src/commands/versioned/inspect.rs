@@ -3,7 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 use serde_json::{Value, json};
 
 use super::{VersionedError, holders};

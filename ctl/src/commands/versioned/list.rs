@@ -1,7 +1,7 @@
 //! `ls`: what the filters let through, as the daemon sees it, in the natural order of names. Behind Swarm's
 //! columns: whose tasks hold which version.
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::holders;
 use crate::args::ListArgs;

@@ -4,7 +4,7 @@ use std::num::NonZeroU8;
 use std::path::Path;
 use std::time::Duration;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
 use super::{VersionedError, generate, newline};

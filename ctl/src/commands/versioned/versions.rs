@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::holders;
 use crate::args::ListArgs;

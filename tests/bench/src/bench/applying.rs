@@ -4,17 +4,17 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use coffer_core::state::command::{ClusterAction, SecretAction, Action, Command, CreateCluster, NewObject, Outcome};
 use coffer_core::cluster::Cluster;
-use coffer_core::command::{Action, Command, CreateCluster, NewObject, Outcome};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
-use coffer_core::seal::{Epoch, Sealed};
+use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, Meta, VersionLimit};
+use coffer_core::secret::{Class, Meta, VersionLimit};
 
 /// Creations that are timed.
 const TIMED: usize = 20_000;
@@ -76,7 +76,7 @@ impl Next {
             driver: None,
             sealed: sealed(self.size),
         };
-        Ok(command(Action::Create(Class::Secret, vec![object])))
+        Ok(command(Action::Secret(SecretAction::Create(Class::Secret, vec![object]))))
     }
 
     fn apply(&mut self, state: &mut State) -> Result<(), Box<dyn Error>> {
@@ -142,9 +142,9 @@ fn cluster() -> Action {
 pending_unlock_key: None,
         api_root: None,
         audit: coffer_core::audit::Heads::default(),
-settings: coffer_core::settings::Settings::default(),
-        roots: coffer_core::root::Roots::default(),
-        backups: coffer_core::backups::Backups::default(),
+settings: coffer_core::cluster::settings::Settings::default(),
+        roots: coffer_core::cluster::root::Roots::default(),
+        backups: coffer_core::cluster::backups::Backups::default(),
     };
     let node = Node {
         id: NodeId::from_entropy([2; 17]),
@@ -158,7 +158,7 @@ settings: coffer_core::settings::Settings::default(),
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
-        seat: coffer_core::seat::Seat::default(),
+        seat: coffer_core::node::seat::Seat::default(),
         pins: Vec::new(),
         certificate: String::new(),
         certificate_end_secs: 0,
@@ -166,7 +166,7 @@ settings: coffer_core::settings::Settings::default(),
         machine: coffer_core::node::Machine::default(),
         confirmed: None,
         engine: None,
-        trust: coffer_core::root::NodeTrust::default(),
+        trust: coffer_core::cluster::root::NodeTrust::default(),
     };
-    Action::CreateCluster(Box::new(CreateCluster { cluster, node }))
+    Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })))
 }

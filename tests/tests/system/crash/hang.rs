@@ -6,10 +6,10 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use coffer_audit::Audit;
-use coffer_core::command::{Action, Command};
 use coffer_core::id::{ClusterId, NodeId};
-use coffer_core::manager_list::ListedManager;
-use coffer_core::seal::Epoch;
+use coffer_core::keys::seal::Epoch;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::state::command::{Action, Command, KeysAction};
 use coffer_core::time::Timestamp;
 use coffer_raft::{Consensus, ProposeError, Start};
 use coffer_storage::diskkey::DiskKey;
@@ -55,7 +55,7 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
 
 /// Something that goes through the log.
 fn command() -> Command {
-    let action = Action::UseEpoch(Epoch(1).into());
+    let action = Action::Keys(KeysAction::UseEpoch(Epoch(1).into()));
     Command { at: Timestamp::from_nanos(1), request: None, actor: None, action }
 }
 

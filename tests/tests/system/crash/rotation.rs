@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::keys::seal::{Epoch, Plaintext};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::seal::{Epoch, Plaintext};
-use coffer_core::versioned::{Class, VersionLimit};
+use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::controllers::data_key_rotation::keep_keys;
 use coffer_manager::{Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster};
 use coffer_os::disk_space::Space;

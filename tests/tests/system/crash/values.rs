@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::name::SecretName;
-use coffer_core::seal::{Kind, Plaintext};
-use coffer_core::versioned::{Class, VersionLimit};
+use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::{NewSecret, NextVersion, Readers, RequestContext};
 use coffer_storage::{keyring, node};
 use coffer_tests::Scratch;

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use coffer_core::unlock::UnlockKey;
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::diskkey::{self, DiskKey};
 use coffer_tests::{Daemon, Node, Run};
 use rustix::net::{AddressFamily, Shutdown, getpeername, shutdown};

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use coffer_core::id::ObjectId;
-use coffer_core::task::Held;
+use coffer_core::service::task::Held;
 use serde_json::{Value, json};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

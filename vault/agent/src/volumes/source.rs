@@ -5,7 +5,7 @@ use std::io;
 
 use coffer_audit::secret_access::{OpenLog, What};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
-use coffer_core::task::Held;
+use coffer_core::service::task::Held;
 use coffer_fusefs::File;
 use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};

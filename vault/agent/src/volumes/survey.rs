@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coffer_core::limits::ENGINE_ANSWER_MAX;
-use coffer_core::volume::{Consumer, HolderKind, OnRotation};
+use coffer_core::service::volume::{Consumer, HolderKind, OnRotation};
 use coffer_os::error_chain::chain;
 use coffer_runner::VolumeUser;
 use tokio::time::timeout;

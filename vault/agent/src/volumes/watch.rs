@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use coffer_core::id::TaskId;
 use coffer_core::limits::WORKER_CALL_MAX;
-use coffer_core::task::Held;
-use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+use coffer_core::service::task::Held;
+use coffer_core::service::volume::{
+    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+};
 use coffer_os::error_chain::chain;
 use coffer_runner::VolumeUser;
 use tokio::task::JoinSet;

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use coffer_core::assignment::{Assignment, Assignments};
-use coffer_core::command::TaskReport;
 use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::service::TaskSpec;
+use coffer_core::service::assignment::{Assignment, Assignments};
+use coffer_core::state::command::TaskReport;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -93,7 +93,7 @@ impl Assigned {
 #[derive(Default)]
 pub(super) struct Sheet {
     assignments: Assignments,
-    values: BTreeMap<coffer_core::assignment::ValueKey, crate::Value>,
+    values: BTreeMap<coffer_core::service::assignment::ValueKey, crate::Value>,
     /// The labels and specifications of each service, so that its tasks share one copy.
     shared: BTreeMap<ServiceId, (Labels, Vec<Weak<TaskSpec>>)>,
 }
@@ -126,8 +126,8 @@ impl Sheet {
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::assignment::Facts;
-    use coffer_core::task::TaskState;
+    use coffer_core::service::assignment::Facts;
+    use coffer_core::service::task::TaskState;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use coffer_core::filter::Pairs;
+use coffer_core::state::filter::Pairs;
 use coffer_proto::v1;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, StreamBody};

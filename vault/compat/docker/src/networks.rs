@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::filter::Pairs;
 use coffer_core::service::{Attachment, NETWORK_LABEL};
+use coffer_core::state::filter::Pairs;
 use coffer_proto::v1;
 use coffer_service_spec::given::Given;
 use futures_util::TryStreamExt as _;

@@ -1,6 +1,6 @@
 //! What stands behind the question mark.
 
-use coffer_core::filter::Pairs;
+use coffer_core::state::filter::Pairs;
 use serde_json::Value;
 
 use crate::refused::Refused;

@@ -60,7 +60,7 @@ impl RootChange {
 /// roots at most: so it comes to its end first.
 async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), Refused> {
     let mut roots = calls::roots(&backend.calls);
-    let running = coffer_core::root::RootRefusal::Running.to_string();
+    let running = coffer_core::cluster::root::RootRefusal::Running.to_string();
     match ask(roots.rotate(request.clone())).await {
         Err(refused) if refused.message.ends_with(&running) => {}
         begun => return begun.map(drop),

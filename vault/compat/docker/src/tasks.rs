@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_core::filter::Pairs;
 use coffer_core::service::ServiceSpec;
-use coffer_core::task::TaskState;
+use coffer_core::service::task::TaskState;
+use coffer_core::state::filter::Pairs;
 use coffer_proto::v1;
 use coffer_service_spec::{Service, docker, message};
 use futures_util::{TryStreamExt as _, stream};

@@ -11,7 +11,7 @@ use super::request::{AccessRequest, Decision, RequestStep, Verdict, Wanted};
 use super::rights::{Need, Rights};
 use super::role::{Kind, Verb};
 use super::step::Step;
-use crate::attribution::Note;
+use crate::audit::attribution::Note;
 use crate::id::ObjectId;
 use crate::limits::{
     ACCESS_REQUEST_NS, ACCESS_REQUESTS_MAX, IDENTITY_REQUESTS_MAX, REASON_BYTES_MAX,

@@ -3,7 +3,7 @@
 use super::identity::Binding;
 use super::names::{Names, SubjectName};
 use super::role::Role;
-use crate::attribution::Note;
+use crate::audit::attribution::Note;
 use crate::id::ObjectId;
 use crate::time::{Timestamp, lifetime};
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::class::Class;
+use crate::secret::class::Class;
 
 /// A word that is none of those that are known.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@ use coffer_pki::ed25519;
 
 use super::{Head, Log};
 use crate::id::{ClusterId, NodeId};
-use crate::seal::Plaintext;
+use crate::keys::seal::Plaintext;
 use crate::time::Timestamp;
 
 const PREFIX: &str = "coffer-audit-1";

@@ -1,8 +1,8 @@
 //! Warnings about workers that are down, rotations that did not arrive, and tasks that do not stop.
 
 use super::{Warning, first_of, warning};
+use crate::secret::Class;
 use crate::state::DeliveryTroubles;
-use crate::versioned::Class;
 
 /// The most names in one warning.
 const NAMES_SHOWN: usize = 10;

@@ -2,8 +2,8 @@
 
 use super::{Facts, NO_LEADER, Warning, warning};
 use crate::limits::CAUGHT_UP_ENTRIES;
-use crate::peer_set::Exclusion;
-use crate::roster::{Obstacle, Roster};
+use crate::node::membership::{Obstacle, Roster};
+use crate::node::peer_set::Exclusion;
 
 pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
     if let Some([one, other]) = &facts.dispute {

@@ -1,7 +1,7 @@
 //! Each warning, and from which figure on it comes.
 
 use super::*;
-use crate::backups::{Failed, Schedule};
+use crate::cluster::backups::{Failed, Schedule};
 use crate::limits::CAUGHT_UP_ENTRIES;
 
 fn healthy() -> Facts {

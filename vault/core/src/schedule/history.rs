@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::limits::{TASK_HISTORY, TASK_STABLE_NS};
+use crate::service::task::{Task, TaskState};
 use crate::service::{Service, Update};
 use crate::state::State;
-use crate::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 /// How many are kept now, and from when on fewer. `tasks` go from the oldest to the newest.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use super::place::{Load, Standing, standing, wanted_tasks};
 use super::{Planner, Slot, restart};
 use crate::id::NodeId;
+use crate::service::task::{Task, TaskState};
 use crate::service::{Service, ServiceSpec};
 use crate::state::State;
-use crate::task::{Task, TaskState};
 
 /// How far one slot is, in the current run of its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::id::NodeId;
 use crate::limits::{NODE_AVOIDED_NS, REJECTED_IN_A_ROW};
 use crate::node::Node;
+use crate::service::task::{Task, TaskState};
 use crate::state::State;
-use crate::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 fn is_rejected(task: &Task) -> bool {

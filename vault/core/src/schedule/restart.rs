@@ -1,8 +1,8 @@
 //! Whether, when, and as which one in a row the successor of an ended task comes.
 
 use crate::limits::{REJECTED_DELAY_NS_MAX, REJECTED_DELAY_NS_MIN};
+use crate::service::task::{Task, TaskState};
 use crate::service::{RestartCondition, RestartPolicy};
-use crate::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 /// The next task of a slot.
@@ -52,7 +52,7 @@ pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Opt
 mod tests {
     use super::*;
     use crate::id::{NodeId, ServiceId, TaskId};
-    use crate::task::TaskStatus;
+    use crate::service::task::TaskStatus;
 
     const SECOND: u64 = 1_000_000_000;
 

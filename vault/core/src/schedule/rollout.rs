@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Slot;
-use crate::command::Turn;
 use crate::id::TaskId;
+use crate::service::task::{Held, Task, TaskState};
 use crate::service::{
     Cause, FailureAction, PERMILLE, Progress, RestartCondition, Service, Update, UpdateRules,
 };
-use crate::task::{Held, Task, TaskState};
+use crate::state::command::Turn;
 use crate::time::Timestamp;
 
 /// Why tasks are to be replaced, beside their specification.

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
 use crate::node::Node;
+use crate::service::task::Claim;
 use crate::service::{Protocol, TaskSpec};
 use crate::state::State;
-use crate::task::Claim;
 
 /// What tasks that run or are to run have of their nodes.
 #[derive(Default)]

@@ -1,18 +1,21 @@
 //! The scheduler over small states.
 
 use super::*;
-use crate::command::{Action, ManagerPlace, NodeUpdate, Outcome, TaskReport, UpdateService};
+use crate::cluster::settings::SettingsChange;
 use crate::feature::Level;
 use crate::id::{ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
+use crate::service::task::{ContainerStatus, TaskStatus};
 use crate::service::tests::{grant, granting, image, spec, with};
 use crate::service::{Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec};
-use crate::settings::SettingsChange;
 use crate::state::State;
-use crate::task::{ContainerStatus, TaskStatus};
+use crate::state::command::{
+    Action, ClusterAction, ManagerPlace, NodeAction, NodeUpdate, Outcome, ServiceAction,
+    TaskReport, UpdateService,
+};
 
 mod exact;
 mod jobs;
@@ -54,9 +57,9 @@ impl Bench {
         for n in 1..nodes {
             let (id, hostname) = (node_id(n), format!("host-{n}"));
             let node = Node { id, hostname, pins: vec![KeyPin([n + 1; 32])], ..first.clone() };
-            bench.apply(0, Action::AdmitNode(Box::new(node)));
+            bench.apply(0, Action::Node(NodeAction::Admit(Box::new(node))));
         }
-        bench.apply(0, Action::CreateService(Self::service(), Box::new(service)));
+        bench.apply(0, Action::Service(ServiceAction::Create(Self::service(), Box::new(service))));
         bench
     }
 
@@ -85,7 +88,7 @@ impl Bench {
             if plan.changes.is_empty() {
                 return plan;
             }
-            self.apply(ns, Action::ChangeTasks(plan.changes));
+            self.apply(ns, Action::Service(ServiceAction::ChangeTasks(plan.changes)));
         }
         panic!("the scheduler never rests: {:?}", self.plan(ns));
     }
@@ -101,7 +104,10 @@ impl Bench {
         let report =
             |task: &TaskId| TaskReport { task: *task, status: status.clone(), held: None, seen: 0 };
         let node = self.state.tasks().get(tasks[0]).unwrap().node;
-        self.apply(ns, Action::ReportTasks(node, tasks.iter().map(report).collect()));
+        self.apply(
+            ns,
+            Action::Service(ServiceAction::ReportTasks(node, tasks.iter().map(report).collect())),
+        );
     }
 
     pub(super) fn live(&self) -> Vec<TaskId> {
@@ -130,8 +136,8 @@ fn a_node_that_is_drained_or_down_gets_no_task() {
         (None, NodeStatus::Ready, 1),
     ] {
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
-        bench.apply(0, Action::UpdateNode(update));
-        bench.apply(0, Action::ReportNodes(vec![(id, status)]));
+        bench.apply(0, Action::Node(NodeAction::Update(update)));
+        bench.apply(0, Action::Node(NodeAction::Report(vec![(id, status)])));
         assert_eq!(bench.plan(0).changes.len(), tasks, "{availability:?} {status:?}");
     }
 }
@@ -146,7 +152,7 @@ fn a_service_that_no_node_takes_says_why() {
         let availability = if is_drained { Availability::Drain } else { Availability::Active };
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
-        bench.apply(0, Action::UpdateNode(update));
+        bench.apply(0, Action::Node(NodeAction::Update(update)));
         obstacle(&bench.state, bench.state.services().iter().next().unwrap())
     };
     assert_eq!((told(None, false), told(None, true)), (None, None), "others take it");
@@ -182,16 +188,16 @@ fn tasks_that_read_secrets_are_placed_by_confirmed_names_alone() {
         let level = Level::known();
         let worker = Node { id, hostname, pins, role: Role::Worker, level, ..first.clone() };
         let known = worker.said();
-        bench.apply(0, Action::AdmitNode(Box::new(worker)));
+        bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
         let drain = Some(Availability::Drain);
         let (expected, role, labels) = (None, None, None);
         let update = NodeUpdate { id: first.id, expected, role, availability: drain, labels };
-        bench.apply(0, Action::UpdateNode(update));
+        bench.apply(0, Action::Node(NodeAction::Update(update)));
         let grants = Some(secret.clone()).filter(|_| reads_secrets).into_iter().collect();
         let placement = Placement::parse(&[constraint.to_owned()], &[]).unwrap();
         let service = ServiceSpec { placement, ..granting("web", grants) };
         let web = ServiceId::from_entropy([7; 17]);
-        bench.apply(0, Action::CreateService(web, Box::new(service)));
+        bench.apply(0, Action::Service(ServiceAction::Create(web, Box::new(service))));
         let told = |bench: &Bench| {
             obstacle(&bench.state, bench.state.services().get(web.object()).unwrap())
         };
@@ -199,7 +205,7 @@ fn tasks_that_read_secrets_are_placed_by_confirmed_names_alone() {
         let why = told(&bench);
         assert_eq!(why.is_none(), is_placed, "{constraint}: {why:?}");
         assert!(why.is_none_or(|why| why.ends_with(&cure)), "{constraint}");
-        bench.apply(0, Action::ConfirmNode(id, known));
+        bench.apply(0, Action::Node(NodeAction::Confirm(id, known)));
         assert_eq!(told(&bench), None, "{constraint}, confirmed");
     }
 }
@@ -216,7 +222,7 @@ fn images_run_where_there_is_an_engine_for_them() {
         Node::clone(bench.state.nodes().next().unwrap());
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
     let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::PlaceManager(id, place));
+    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     assert_eq!(told(&bench), None);
     bench.settle(0);
     let [task] = bench.live()[..] else { panic!("there is one task") };
@@ -234,7 +240,7 @@ fn a_port_of_a_node_is_one_tasks_alone() {
     for Node { id, addr, hostname, engine_version, .. } in nodes {
         let machine = Some(Machine { runs_images: true, ..Machine::default() });
         let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-        bench.apply(0, Action::PlaceManager(id, place));
+        bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     }
     bench.settle(0);
     assert_eq!(bench.live().len(), 2, "one on each node");
@@ -244,22 +250,22 @@ fn a_port_of_a_node_is_one_tasks_alone() {
     let id = service.id;
     let fewer = ServiceSpec { replicas: 2, ..service.spec.clone() };
     let update = UpdateService { id, expected: None, spec: Box::new(fewer) };
-    bench.apply(0, Action::UpdateService(update));
+    bench.apply(0, Action::Service(ServiceAction::Update(update)));
     let service = bench.state.services().iter().next().unwrap();
     assert_eq!(obstacle(&bench.state, service), None, "it has all that it wants");
     // A new task beside each old one would need the port twice.
     let mut other = with(service.spec.clone(), |task| task.env.push("A=1".into()));
     other.update.order = Order::StartFirst;
     let update = UpdateService { id, expected: None, spec: Box::new(other) };
-    bench.apply(0, Action::UpdateService(update));
+    bench.apply(0, Action::Service(ServiceAction::Update(update)));
     bench.settle(0);
     let service = bench.state.services().iter().next().unwrap();
     assert_eq!(obstacle(&bench.state, service).as_deref(), Some(why));
     // One whose service is gone has its port until it ended.
     let next = ServiceSpec { name: ServiceName::parse("next").unwrap(), ..service.spec.clone() };
-    bench.apply(0, Action::RemoveService(id));
+    bench.apply(0, Action::Service(ServiceAction::Remove(id)));
     let next_id = ServiceId::from_entropy([8; 17]);
-    bench.apply(0, Action::CreateService(next_id, Box::new(next)));
+    bench.apply(0, Action::Service(ServiceAction::Create(next_id, Box::new(next))));
     bench.settle(0);
     assert_eq!(bench.state.tasks().iter().count(), 2, "the old ones are ending");
 }
@@ -281,7 +287,13 @@ fn an_ended_task_is_replaced_after_the_delay_and_not_before() {
 /// One slot whose tasks ended so ten times, under a limit; the next one runs from 100 s on.
 fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
     let mut bench = Bench::with_replicas(1);
-    bench.apply(0, Action::Configure(SettingsChange { task_history, ..SettingsChange::default() }));
+    bench.apply(
+        0,
+        Action::Cluster(ClusterAction::Configure(SettingsChange {
+            task_history,
+            ..SettingsChange::default()
+        })),
+    );
     for round in 0..=10 {
         let now = round * 10 * SECOND;
         bench.settle(now);
@@ -314,7 +326,7 @@ fn tasks_of_a_removed_service_are_stopped_and_then_forgotten() {
     let mut bench = Bench::with_replicas(2);
     bench.settle(0);
     let tasks = bench.live();
-    bench.apply(1, Action::RemoveService(Bench::service()));
+    bench.apply(1, Action::Service(ServiceAction::Remove(Bench::service())));
     bench.settle(1);
     assert!(bench.state.tasks().iter().all(|task| task.desired == TaskState::Remove));
     for task in tasks {
@@ -342,7 +354,10 @@ fn a_state_only_grows_and_only_by_the_tasks_own_node() {
     };
     bench.apply(
         3,
-        Action::ReportTasks(stranger, vec![TaskReport { task, status, held: None, seen: 0 }]),
+        Action::Service(ServiceAction::ReportTasks(
+            stranger,
+            vec![TaskReport { task, status, held: None, seen: 0 }],
+        )),
     );
     assert_eq!(bench.state.tasks().get(task).unwrap().status.state, TaskState::Running);
 }
@@ -373,7 +388,7 @@ fn thousands_of_tasks_that_failed_at_once_are_replaced_command_by_command() {
             break;
         }
         sizes.push(plan.changes.len());
-        bench.apply(6 * SECOND, Action::ChangeTasks(plan.changes));
+        bench.apply(6 * SECOND, Action::Service(ServiceAction::ChangeTasks(plan.changes)));
     }
     assert_eq!(sizes, [TASK_CHANGES_MAX; 5], "no command is larger, and none is in vain");
     assert_eq!(bench.live().len(), first.len());
@@ -389,7 +404,7 @@ fn a_task_keeps_its_container_when_later_reports_do_not_name_it() {
     let status =
         TaskStatus { state: TaskState::Running, container: container.clone(), ..known.status };
     let report = TaskReport { task, status, held: None, seen: 0 };
-    bench.apply(0, Action::ReportTasks(known.node, vec![report]));
+    bench.apply(0, Action::Service(ServiceAction::ReportTasks(known.node, vec![report])));
     bench.report(SECOND, task, TaskState::Failed);
     assert_eq!(bench.state.tasks().get(task).unwrap().status.container, container);
 }
@@ -425,9 +440,10 @@ fn joining_a_network_needs_the_right_to_its_name_and_staying_in_it_does_not() {
         }))
     };
     let (bench, id) = (Bench::with(1, *in_shop("web", "old")), Bench::service());
-    let update = |spec| Action::UpdateService(UpdateService { id, expected: None, spec });
+    let update =
+        |spec| Action::Service(ServiceAction::Update(UpdateService { id, expected: None, spec }));
     for (action, needs) in [
-        (Action::CreateService(id, in_shop("web", "old")), 2),
+        (Action::Service(ServiceAction::Create(id, in_shop("web", "old"))), 2),
         (update(in_shop("web", "new")), 1),
         (update(in_shop("db", "old")), 2),
         (

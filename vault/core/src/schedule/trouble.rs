@@ -11,8 +11,8 @@ use crate::limits::{
 };
 use crate::node::{Node, NodeStatus};
 use crate::service::Service;
+use crate::service::task::{Task, TaskState};
 use crate::state::State;
-use crate::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 /// Names of services, in order. None is in both lists.

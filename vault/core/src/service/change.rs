@@ -2,7 +2,7 @@
 
 use super::{Follow, Service, ServiceSpec};
 use crate::name::SecretName;
-use crate::versioned::{Class, VersionRef};
+use crate::secret::{Class, VersionRef};
 
 /// Why somebody does not get a service as it was asked for.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,10 +74,10 @@ mod tests {
 
     use super::*;
     use crate::id::{ObjectId, ServiceId};
+    use crate::secret::Meta;
     use crate::service::tests::{grant, granting, image, spec, with};
     use crate::service::{Grant, Network, RunAs};
     use crate::time::Timestamp;
-    use crate::versioned::Meta;
 
     fn service(spec: &ServiceSpec, previous: Option<&ServiceSpec>) -> Service {
         let at = Timestamp::default();

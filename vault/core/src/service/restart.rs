@@ -1,7 +1,7 @@
 //! When a task that ended by itself gets a successor.
 
 use crate::limits::RESTART_DELAY_NS;
-use crate::task::TaskState;
+use crate::service::task::TaskState;
 
 /// After which end a task is followed by another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

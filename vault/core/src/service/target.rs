@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::task::{Grant, TaskSpec};
+use super::task_spec::{Grant, TaskSpec};
 use crate::limits::TARGET_DEPTH_MAX;
 use crate::name::{SecretName, Target, TargetError};
-use crate::versioned::Class;
+use crate::secret::Class;
 
 /// Why files cannot be where they are to be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::id::ObjectId;
 use crate::name::{Target, TargetError};
-use crate::versioned::{Class, VersionLabel, VersionRef};
+use crate::secret::{Class, VersionLabel, VersionRef};
 
 pub(crate) fn spec(name: &str) -> ServiceSpec {
     let task = TaskSpec { command: vec!["true".into()], ..TaskSpec::default() };

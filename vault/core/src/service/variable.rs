@@ -77,9 +77,9 @@ impl TaskSpec {
 mod tests {
     use super::*;
     use crate::id::ObjectId;
+    use crate::secret::Class;
     use crate::service::tests::{grant, granting, image, with};
     use crate::service::{Purpose, ServiceSpec, Signal, SpecError};
-    use crate::versioned::Class;
 
     fn name(text: &str) -> VariableName {
         VariableName::parse(text).unwrap()

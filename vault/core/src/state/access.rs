@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::{State, no_version, not_found};
 use crate::access::{Policy, Step};
 use crate::cluster::ApiRoot;
-use crate::command::{Outcome, Refusal};
 use crate::id::ObjectId;
-use crate::versioned::{Class, VersionRef};
+use crate::secret::{Class, VersionRef};
+use crate::state::command::{Outcome, Refusal};
 
 impl State {
     /// Who there is, and what they are bound to.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::State;
 use crate::audit::Step;
-use crate::command::{Outcome, Refusal};
+use crate::state::command::{Outcome, Refusal};
 
 impl State {
     pub(super) fn audit_step(&mut self, step: Step) -> Result<Outcome, Refusal> {

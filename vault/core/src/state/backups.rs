@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Stamp, State};
-use crate::backups::Step;
-use crate::command::{ObjectKind, Outcome, Refusal};
-use crate::event::EventAction;
+use crate::cluster::backups::Step;
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
 
 impl State {
     pub(super) fn backup(&mut self, stamp: &mut Stamp, step: Step) -> Result<Outcome, Refusal> {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::{Stamp, State};
 use crate::access::{Rights, SubjectName, Verb};
-use crate::canary::{CanaryOutcome, CanaryResult, Decision};
-use crate::command::{Action, Outcome, Refusal, RolledBack};
-use crate::event::Change;
 use crate::id::ObjectId;
+use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision};
+use crate::secret::{Class, VersionLabel, Versioned};
+use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
+use crate::state::event::Change;
 use crate::time::Timestamp;
-use crate::versioned::{Class, VersionLabel, Versioned};
 
 impl State {
     /// Returns the outcome of an object's last canary.
@@ -39,7 +39,9 @@ impl State {
         rights: &Rights,
         action: &Action,
     ) -> Vec<(ObjectId, SubjectName)> {
-        let Action::Rotate(class, versions) = action else { return Vec::new() };
+        let Action::Secret(SecretAction::Rotate(class, versions)) = action else {
+            return Vec::new();
+        };
         let author = |id| {
             let object = self.of_class(*class).get(id)?;
             let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());

@@ -6,8 +6,8 @@
 
 use super::State;
 use crate::access::Step;
-use crate::command::Action;
 use crate::id::ObjectId;
+use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 
 /// The highest cost. One unit is about as much as creating a small secret.
 pub const COST_MAX: u16 = 256;
@@ -29,25 +29,33 @@ impl State {
         };
         let of_values = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
         let units = match action {
-            Action::Create(_, objects) => objects.len().saturating_add(bytes()),
-            Action::Rotate(..) => of_values().saturating_add(bytes()),
-            Action::Activate(..)
-            | Action::Rollback(..)
-            | Action::Remove(..)
-            | Action::DestroyVersion(..)
-            | Action::EndCanary(_) => of_values(),
-            Action::Read(versions) => versions.len() / ITEMS_PER_UNIT,
-            Action::ChangeTasks(changes) => changes.len().saturating_mul(UNITS_PER_SERVICE),
-            Action::ReportTasks(_, reports) => {
+            Action::Secret(SecretAction::Create(_, objects)) => {
+                objects.len().saturating_add(bytes())
+            }
+            Action::Secret(SecretAction::Rotate(..)) => of_values().saturating_add(bytes()),
+            Action::Secret(
+                SecretAction::Activate(..)
+                | SecretAction::Rollback(..)
+                | SecretAction::Remove(..)
+                | SecretAction::DestroyVersion(..)
+                | SecretAction::EndCanary(_),
+            ) => of_values(),
+            Action::Secret(SecretAction::Read(versions)) => versions.len() / ITEMS_PER_UNIT,
+            Action::Service(ServiceAction::ChangeTasks(changes)) => {
+                changes.len().saturating_mul(UNITS_PER_SERVICE)
+            }
+            Action::Service(ServiceAction::ReportTasks(_, reports)) => {
                 let held = reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));
                 sum(held.map(|held| (held / ITEMS_PER_UNIT).max(1)))
             }
-            Action::Update(..)
-            | Action::UpdateNode(_)
-            | Action::CreateService(..)
-            | Action::UpdateService(_)
-            | Action::RollbackService(..)
-            | Action::RemoveService(_)
+            Action::Secret(SecretAction::Update(..))
+            | Action::Node(NodeAction::Update(_))
+            | Action::Service(
+                ServiceAction::Create(..)
+                | ServiceAction::Update(_)
+                | ServiceAction::Rollback(..)
+                | ServiceAction::Remove(_),
+            )
             | Action::Access(Step::Apply(_)) => usize::MAX,
             _ => 1,
         };

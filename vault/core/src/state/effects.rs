@@ -7,7 +7,7 @@ use crate::access::{
     AccessRefusal, Binding, FOREVER, Kind, Names, Need, Policy, Rights, SubjectName, Verb,
 };
 use crate::name::{Folded, Named};
-use crate::table::Table;
+use crate::state::table::Table;
 use crate::time::Timestamp;
 
 /// Effects in one answer: more than anybody reads.

@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use super::State;
 use crate::access::Names;
-use crate::assignment::{Assignment, Assignments, Facts};
-use crate::command::{HolderName, Refusal, TaskReport};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
+use crate::secret::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
+use crate::service::assignment::{Assignment, Assignments, Facts};
+use crate::service::task::{ContainerStatus, Held, Task, TaskState, TaskStatus};
+use crate::service::volume::OnRotation;
 use crate::service::{Follow, Grant, TaskSpec};
-use crate::task::{ContainerStatus, Held, Task, TaskState, TaskStatus};
+use crate::state::command::{HolderName, Refusal, TaskReport};
 use crate::time::Timestamp;
-use crate::versioned::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
-use crate::volume::OnRotation;
 
 /// Tasks of one service that hold one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::State;
-use crate::canary::CanaryResult;
 use crate::id::{NodeId, ObjectId};
 use crate::limits::LAG_WARN_SECS;
 use crate::node::{NodeStatus, Role};
+use crate::secret::canary::CanaryResult;
+use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
+use crate::service::task::{Held, Task};
+use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
 use crate::service::{Delivery, Follow, Grant, Service};
-use crate::task::{Held, Task};
 use crate::time::Timestamp;
-use crate::versioned::{Class, VersionLabel, VersionRef, Versioned};
-use crate::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
 
 /// One holder of one version.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::{Stamp, State};
 use crate::cluster::{Cluster, VersionedUnlockKey};
-use crate::command::{ObjectKind, Outcome, Refusal};
-use crate::event::EventAction;
-use crate::seal::Sealed;
+use crate::keys::seal::Sealed;
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
 
 impl State {
     /// Makes `key` the pending key unless autolock is already on. Without a key, turns autolock off
@@ -96,8 +96,8 @@ fn mark_updated(cluster: &mut Cluster, stamp: &mut Stamp) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Action, Resealed};
-    use crate::seal::{Epoch, Kind, SealedAt};
+    use crate::keys::seal::{Epoch, Kind, SealedAt};
+    use crate::state::command::{Action, KeysAction, Resealed};
     use crate::state::tests::{at, create_cluster, sealed};
 
     /// The active and the pending key, each as its version and the first byte of its nonce.
@@ -110,7 +110,7 @@ mod tests {
     }
 
     fn activate(version: u32, key: Sealed) -> Action {
-        Action::ActivateUnlockKey(VersionedUnlockKey { version, key })
+        Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey { version, key }))
     }
 
     fn run(state: &mut State, action: Action) -> Outcome {
@@ -137,15 +137,15 @@ mod tests {
 
     #[test]
     fn only_the_pending_version_can_be_activated() {
-        let on = |nonce| Action::SetAutolock(Some(key(nonce, 1)));
-        let rotate = |nonce| Action::RotateUnlockKey(key(nonce, 1));
+        let on = |nonce| Action::Keys(KeysAction::SetAutolock(Some(key(nonce, 1))));
+        let rotate = |nonce| Action::Keys(KeysAction::RotateUnlockKey(key(nonce, 1)));
         let refused = || Outcome::Refused(Refusal::OutOfSequence);
         let mut state = state_after([]);
         for (what, action, outcome, expected) in [
             ("rotate while off", rotate(9), refused(), [None, None]),
             ("activate while off", activate(0, key(9, 1)), refused(), [None, None]),
             ("on", on(10), DONE, [None, Some((1, 10))]),
-            ("off while pending", Action::SetAutolock(None), DONE, [None, None]),
+            ("off while pending", Action::Keys(KeysAction::SetAutolock(None)), DONE, [None, None]),
             ("on again", on(30), DONE, [None, Some((3, 30))]),
             ("activate a discarded key", activate(1, key(10, 1)), refused(), [None, Some((3, 30))]),
             ("retry", on(40), DONE, [None, Some((4, 40))]),
@@ -157,7 +157,7 @@ mod tests {
             ("activate the rotation", activate(5, key(50, 1)), DONE, [Some((5, 50)), None]),
             ("activate an old key", activate(4, key(40, 1)), refused(), [Some((5, 50)), None]),
             ("rotate again", rotate(60), DONE, [Some((5, 50)), Some((6, 60))]),
-            ("off", Action::SetAutolock(None), DONE, [None, None]),
+            ("off", Action::Keys(KeysAction::SetAutolock(None)), DONE, [None, None]),
             ("activate after off", activate(6, key(60, 1)), refused(), [None, None]),
         ] {
             assert_eq!((run(&mut state, action), keys(&state)), (outcome, expected), "{what}");
@@ -167,28 +167,30 @@ mod tests {
 
     #[test]
     fn the_first_activation_asks_for_a_new_data_key() {
-        let mut state = state_after([Action::SetAutolock(Some(key(1, 1)))]);
+        let mut state = state_after([Action::Keys(KeysAction::SetAutolock(Some(key(1, 1))))]);
         assert_eq!(state.pending_actions().key_after_lock, None);
         run(&mut state, activate(1, key(1, 1)));
-        run(&mut state, Action::RotateUnlockKey(key(2, 1)));
+        run(&mut state, Action::Keys(KeysAction::RotateUnlockKey(key(2, 1))));
         run(&mut state, activate(2, key(2, 1)));
         assert_eq!(state.pending_actions().key_after_lock, Some(3));
         assert_eq!(state.cluster().unwrap().meta.version_index, 4, "activations do not count");
-        run(&mut state, Action::SetAutolock(None));
+        run(&mut state, Action::Keys(KeysAction::SetAutolock(None)));
         assert_eq!(state.pending_actions().key_after_lock, None);
     }
 
     #[test]
     fn resealing_keeps_the_right_unlock_keys() {
-        let reseal =
-            |kind, sealed| Action::Reseal(vec![Resealed { what: SealedAt::Own(kind), sealed }]);
+        let reseal = |kind, sealed| {
+            Action::Keys(KeysAction::Reseal(vec![Resealed { what: SealedAt::Own(kind), sealed }]))
+        };
         let mut state = state_after([
-            Action::SetAutolock(Some(key(1, 1))),
+            Action::Keys(KeysAction::SetAutolock(Some(key(1, 1)))),
             activate(1, key(1, 1)),
-            Action::RotateUnlockKey(key(2, 1)),
-            Action::UseEpoch(Epoch(2).into()),
+            Action::Keys(KeysAction::RotateUnlockKey(key(2, 1))),
+            Action::Keys(KeysAction::UseEpoch(Epoch(2).into())),
         ]);
-        for action in [Action::RotateUnlockKey(key(9, 1)), activate(2, key(2, 1))] {
+        for action in [Action::Keys(KeysAction::RotateUnlockKey(key(9, 1))), activate(2, key(2, 1))]
+        {
             assert_eq!(run(&mut state, action), Outcome::Refused(Refusal::OldKey));
         }
         let left = state.sealed_before(Epoch(2));

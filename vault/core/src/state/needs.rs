@@ -1,17 +1,20 @@
-//! Which rights each command needs. There is no `_` arm: a new action does not compile without its need.
+//! Which rights each command needs. A new action on secrets or services does not compile without
+//! its need; any other one needs `write` on the cluster until it is given a weaker one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::State;
 use crate::access::{Kind, Need, Verb};
-use crate::command::Action;
 use crate::id::{ObjectId, ServiceId};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
+use crate::secret::Class;
 use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
+use crate::state::command::{
+    Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction,
+};
 use crate::time::Timestamp;
-use crate::versioned::Class;
 
 const TO_WRITE_TEMPLATE: &str = "change this template: it can read all that the services read that have it, so that needs 'read' on each of them, and 'use' on all of their secrets and configs";
 
@@ -20,66 +23,78 @@ impl State {
     /// refused for that. What is as good as root needs `write` on the cluster besides: see `root_only`.
     pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<Need> {
         match action {
-            Action::Create(class, objects) => {
-                let named = objects.iter().map(|one| Need::new(Verb::Write, *class, one.name.shared()));
+            Action::Secret(action) => self.needs_of_secret(action),
+            Action::Service(action) => self.needs_of_service(action),
+            Action::Node(NodeAction::Update(_) | NodeAction::Confirm(..))
+            | Action::Keys(KeysAction::WantEpochAfter(_)) => {
+                vec![Need::of_all(Verb::Write, Kind::Node)]
+            }
+            Action::Node(NodeAction::Remove(..)) => vec![Need::of_all(Verb::Remove, Kind::Node)],
+            Action::Cluster(
+                ClusterAction::RotateToken(..)
+                | ClusterAction::CreateToken(_)
+                | ClusterAction::RevokeToken(_),
+            ) => Need::to_add_workers().into(),
+            Action::Access(step) => self.policy.needs(step, now),
+            Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
+                on_cluster()
+            }
+        }
+    }
+
+    fn needs_of_secret(&self, action: &SecretAction) -> Vec<Need> {
+        match action {
+            SecretAction::Create(class, objects) => {
+                let named =
+                    objects.iter().map(|one| Need::new(Verb::Write, *class, one.name.shared()));
                 let has_driver = objects.iter().any(|one| one.driver.is_some());
                 named.chain(has_driver.then(Need::to_ask_drivers)).collect()
             }
-            Action::Update(class, update) => {
+            SecretAction::Update(class, update) => {
                 let asks_otherwise = update.labels.is_some() && self.driver(update.id).is_some();
                 let own = self.need_on_value(Verb::Write, *class, update.id);
                 own.into_iter().chain(asks_otherwise.then(Need::to_ask_drivers)).collect()
             }
-            Action::Rotate(class, all) => self.needs_to_switch(*class, all.iter().map(|one| one.id)),
-            Action::Activate(class, all) => self.needs_to_switch(*class, all.iter().map(|one| one.0)),
-            Action::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
-            Action::Read(all) => all.iter().filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id)).collect(),
-            Action::Remove(class, id) => Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id)),
-            Action::DestroyVersion(class, one) => Vec::from_iter(self.need_on_value(Verb::Remove, *class, one.id)),
-            Action::CreateService(_, spec) => {
+            SecretAction::Rotate(class, all) => {
+                self.needs_to_switch(*class, all.iter().map(|one| one.id))
+            }
+            SecretAction::Activate(class, all) => {
+                self.needs_to_switch(*class, all.iter().map(|one| one.0))
+            }
+            SecretAction::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
+            SecretAction::Read(all) => all
+                .iter()
+                .filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id))
+                .collect(),
+            SecretAction::Remove(class, id) => {
+                Vec::from_iter(self.need_on_value(Verb::Remove, *class, *id))
+            }
+            SecretAction::DestroyVersion(class, one) => {
+                Vec::from_iter(self.need_on_value(Verb::Remove, *class, one.id))
+            }
+            SecretAction::EndCanary(_) => on_cluster(),
+        }
+    }
+
+    fn needs_of_service(&self, action: &ServiceAction) -> Vec<Need> {
+        match action {
+            ServiceAction::Create(_, spec) => {
                 let own = Need::new(Verb::Write, Kind::Service, spec.name.as_str());
                 let grants = on_grants(Verb::Use, &spec.task.grants);
                 [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
             }
-            Action::UpdateService(update) => self.needs_to_change(update.id, |_| Some(&update.spec)),
-            Action::RollbackService(id, _) => self.needs_to_change(*id, |known| known.previous.as_deref()),
-            Action::RemoveService(id) => {
-                Vec::from_iter(self.services.get(id.object()).map(|known| on_service(Verb::Remove, known)))
+            ServiceAction::Update(update) => {
+                self.needs_to_change(update.id, |_| Some(&update.spec))
             }
-            Action::UpdateNode(_) | Action::ConfirmNode(..) | Action::WantEpochAfter(_) => {
-                vec![Need::of_all(Verb::Write, Kind::Node)]
+            ServiceAction::Rollback(id, _) => {
+                self.needs_to_change(*id, |known| known.previous.as_deref())
             }
-            Action::RemoveNode(..) => vec![Need::of_all(Verb::Remove, Kind::Node)],
-            Action::RotateToken(..) | Action::CreateToken(_) | Action::RevokeToken(_) => Need::to_add_workers().into(),
-            Action::Access(step) => self.policy.needs(step, now),
-            Action::SetApiRoot(..)
-            | Action::Reenroll(..)
-            | Action::RequestRenewal(_)
-            | Action::SetAutolock(_)
-            | Action::RotateUnlockKey(_)
-| Action::ActivateUnlockKey(_)
-            | Action::Configure(_)
-            | Action::Root(_)
-            | Action::Backup(_)
-            // The cluster's own: nobody asks for them.
-            | Action::CreateCluster(_)
-            | Action::ChangeTasks(_)
-            | Action::EndCanary(_)
-            | Action::ReportVolumes(..)
-            | Action::ReportTasks(..)
-            | Action::UseEpoch(_)
-            | Action::DropEpochsBefore(_)
-            | Action::Reseal(_)
-            | Action::Audit(_)
-            | Action::RaiseLevel(_)
-            | Action::AdmitNode(_)
-            | Action::RenewNode(..)
-            | Action::EndFormerKeys(..)
-            | Action::ChangeSeat(..)
-            | Action::PlaceManager(..)
-            | Action::DescribeNode(..)
-            | Action::ForceNewCluster(_)
-            | Action::ReportNodes(_) => vec![Need::of_all(Verb::Write, Kind::Cluster)],
+            ServiceAction::Remove(id) => Vec::from_iter(
+                self.services.get(id.object()).map(|known| on_service(Verb::Remove, known)),
+            ),
+            ServiceAction::ChangeTasks(_)
+            | ServiceAction::ReportTasks(..)
+            | ServiceAction::ReportVolumes(..) => on_cluster(),
         }
     }
 
@@ -154,6 +169,11 @@ impl Need {
         Self::of_all(Verb::Write, Kind::Secret)
             .to("choose what a plugin is asked: that needs 'write' on all secrets")
     }
+}
+
+/// The strongest right. The cluster's own actions need it, too, although no caller asks for them.
+fn on_cluster() -> Vec<Need> {
+    vec![Need::of_all(Verb::Write, Kind::Cluster)]
 }
 
 fn on_service(verb: Verb, service: &Service) -> Need {

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use super::{Stamp, State, not_found};
-use crate::comeback::may_return;
-use crate::command::{Issued, ManagerPlace, NodeUpdate, ObjectKind, Outcome, Refusal};
-use crate::event::{EventAction, changes_of_node};
+use crate::cluster::reenrollment::may_return;
+use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
+use crate::keys::seal::Sealed;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
+use crate::node::seat::Seat;
 use crate::node::{
     Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
 };
-use crate::root::NodeTrust;
-use crate::seal::Sealed;
-use crate::seat::Seat;
+use crate::service::volume::VolumeReport;
+use crate::state::command::{Issued, ManagerPlace, NodeUpdate, ObjectKind, Outcome, Refusal};
+use crate::state::event::{EventAction, changes_of_node};
 use crate::time::Timestamp;
-use crate::volume::VolumeReport;
 
 impl State {
     /// With a key and a token that are known, it is the same node again, which did not get the answer, or which asked

@@ -10,10 +10,10 @@ use crate::access::{
     AccessRefusal, Batch, Binding, FOREVER, Fact, Identity, IdentityChange, Kind, Login, Names,
     Need, Policy, PolicyFile, RefusalKind, Rights, Said, Step, SubjectName, UserLine, Verb,
 };
-use crate::command::{Actor, Refusal};
 use crate::id::{NodeId, ObjectId};
 use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
 use crate::node::Role;
+use crate::state::command::{Actor, Refusal};
 use crate::time::Timestamp;
 
 /// Notes of one plan that are about single lines.

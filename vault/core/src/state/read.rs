@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use super::{State, Tasks, Values};
 use crate::cluster::Cluster;
-use crate::driver::Driver;
+use crate::cluster::pending_actions::PendingActions;
 use crate::feature::Level;
 use crate::id::{NodeId, ObjectId};
+use crate::keys::seal::{Epoch, KeyDigest};
 use crate::node::Node;
-use crate::pending_actions::PendingActions;
-use crate::request::Requests;
-use crate::seal::{Epoch, KeyDigest};
+use crate::secret::driver::Driver;
+use crate::secret::{Class, Versioned};
 use crate::service::Service;
-use crate::table::Table;
+use crate::state::request::Requests;
+use crate::state::table::Table;
 use crate::time::Timestamp;
-use crate::versioned::{Class, Versioned};
 
 impl State {
     /// The last entry that this state reflects.

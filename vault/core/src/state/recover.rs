@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::{Members, State, VolumeReports};
 use crate::node::Node;
-use crate::task::Task;
-use crate::versioned::Meta;
+use crate::secret::Meta;
+use crate::service::task::Task;
 
 impl State {
     /// The same state with this node as the only one. The others are known as removed: they have to join

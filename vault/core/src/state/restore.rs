@@ -6,21 +6,21 @@ use coffer_pki::issued::Record;
 
 use super::{Revoked, State};
 use crate::access::{Policy, SubjectName};
-use crate::canary::CanaryOutcome;
 use crate::cluster::Cluster;
-use crate::command::Outcome;
-use crate::driver::Driver;
+use crate::cluster::join_token::Token;
+use crate::cluster::pending_actions::PendingActions;
 use crate::id::{NodeId, ObjectId};
+use crate::keys::seal::{Epoch, KeyDigest};
 use crate::node::Node;
-use crate::pending_actions::PendingActions;
-use crate::request::RequestId;
-use crate::seal::{Epoch, KeyDigest};
+use crate::secret::canary::CanaryOutcome;
+use crate::secret::driver::Driver;
+use crate::secret::{Class, Versioned};
 use crate::service::Service;
-use crate::task::Task;
+use crate::service::task::Task;
+use crate::service::volume::VolumeReport;
+use crate::state::command::Outcome;
+use crate::state::request::RequestId;
 use crate::time::Timestamp;
-use crate::token::Token;
-use crate::versioned::{Class, Versioned};
-use crate::volume::VolumeReport;
 
 /// The parts of a state, as a snapshot brings them back one by one.
 #[derive(Default)]

@@ -2,16 +2,18 @@
 
 use super::State;
 use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
-use crate::attribution::Attribution;
-use crate::command::{Action, Actor, Refusal};
+use crate::audit::attribution::Attribution;
 use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
 use crate::node::{Node, Role};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
+use crate::secret::Class;
 use crate::service::needs_root;
+use crate::state::command::{
+    Action, Actor, ClusterAction, KeysAction, NodeAction, Refusal, ServiceAction,
+};
 use crate::time::Timestamp;
-use crate::versioned::Class;
 
 /// Stands for all services that a refusal may not name.
 const HIDDEN: &str = "(not for you to see)";
@@ -158,70 +160,54 @@ impl State {
     fn root_only(&self, action: &Action) -> Option<String> {
         let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let what = match action {
-            Action::CreateService(_, spec) => return needs_root(None, Some(spec)),
-            Action::UpdateService(update) => {
+            Action::Service(ServiceAction::Create(_, spec)) => return needs_root(None, Some(spec)),
+            Action::Service(ServiceAction::Update(update)) => {
                 return needs_root(known(update.id), Some(&update.spec));
             }
-            Action::RollbackService(id, _) => return needs_root(known(*id), None),
-            Action::UpdateNode(update) => {
+            Action::Service(ServiceAction::Rollback(id, _)) => return needs_root(known(*id), None),
+            Action::Node(NodeAction::Update(update)) => {
                 let is_same =
                     |role| self.node(update.id).is_some_and(|node| node.desired_role() == role);
                 (!update.role.is_none_or(is_same))
                     .then_some("change the role of a node, because a manager has every secret")
             }
             // It comes with a token by which any machine takes the node's place, and what was confirmed of it.
-            Action::Reenroll(..) => Some("re-enroll a node"),
-            Action::RequestRenewal(_) => Some("renew a node's certificate"),
-            Action::RotateToken(role, _) => {
+            Action::Node(NodeAction::Reenroll(..)) => Some("re-enroll a node"),
+            Action::Node(NodeAction::RequestRenewal(_)) => Some("renew a node's certificate"),
+            Action::Cluster(ClusterAction::RotateToken(role, _)) => {
                 (*role == Role::Manager).then_some("change the managers' join token")
             }
-            Action::CreateToken(new) if new.role == Role::Manager => {
+            Action::Cluster(ClusterAction::CreateToken(new)) if new.role == Role::Manager => {
                 Some("create join tokens for managers")
             }
-            Action::CreateToken(_) => (self.room_for_tokens() <= TOKENS_FOR_ROOT)
+            Action::Cluster(ClusterAction::CreateToken(_)) => (self.room_for_tokens()
+                <= TOKENS_FOR_ROOT)
                 .then_some("create the last join tokens that there is room for"),
-            Action::RevokeToken(id) => {
+            Action::Cluster(ClusterAction::RevokeToken(id)) => {
                 let token = self.tokens.get(*id).filter(|token| token.role == Role::Manager);
                 token.map(|_| "revoke join tokens for managers")
             }
-            Action::SetAutolock(_) | Action::RotateUnlockKey(_) | Action::ActivateUnlockKey(_) => {
-                Some("change autolock and the unlock key")
+            Action::Keys(
+                KeysAction::SetAutolock(_)
+                | KeysAction::RotateUnlockKey(_)
+                | KeysAction::ActivateUnlockKey(_),
+            ) => Some("change autolock and the unlock key"),
+            Action::Cluster(ClusterAction::Configure(_)) => {
+                Some("change the settings of the swarm")
             }
-            Action::Configure(_) => Some("change the settings of the swarm"),
-            Action::Root(_) => Some("change the cluster's root certificate and who signs by it"),
-            Action::Backup(_) => Some("schedule backups, which hold every secret"),
-            Action::CreateCluster(_)
-            | Action::Create(..)
-            | Action::Remove(..)
-            | Action::Rotate(..)
-            | Action::Activate(..)
-            | Action::Rollback(..)
-            | Action::DestroyVersion(..)
-            | Action::Update(..)
-            | Action::RemoveService(_)
-            | Action::ChangeTasks(_)
-            | Action::EndCanary(_)
-            | Action::ReportVolumes(..)
-            | Action::ReportTasks(..)
-            | Action::WantEpochAfter(_)
-            | Action::UseEpoch(_)
-            | Action::DropEpochsBefore(_)
-            | Action::Reseal(_)
-            | Action::Audit(_)
-            | Action::RaiseLevel(_)
-            | Action::AdmitNode(_)
-            | Action::RenewNode(..)
-            | Action::EndFormerKeys(..)
-            | Action::ChangeSeat(..)
-            | Action::PlaceManager(..)
-            | Action::DescribeNode(..)
-            | Action::ConfirmNode(..)
-            | Action::RemoveNode(..)
-            | Action::ForceNewCluster(_)
+            Action::Cluster(ClusterAction::Root(_)) => {
+                Some("change the cluster's root certificate and who signs by it")
+            }
+            Action::Cluster(ClusterAction::Backup(_)) => {
+                Some("schedule backups, which hold every secret")
+            }
+            Action::Secret(_)
+            | Action::Service(_)
+            | Action::Node(_)
+            | Action::Keys(_)
+            | Action::Cluster(_)
             | Action::Access(_)
-            | Action::SetApiRoot(..)
-            | Action::Read(_)
-            | Action::ReportNodes(_) => None,
+            | Action::Audit(_) => None,
         };
         what.map(|what| format!("{what}. Repeat this as root"))
     }

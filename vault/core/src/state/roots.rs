@@ -10,14 +10,14 @@ use coffer_pki::rotation::{
 
 use super::{Stamp, State};
 use crate::cluster::Cluster;
-use crate::command::{ObjectKind, Outcome, Refusal};
-use crate::event::EventAction;
-use crate::id::NodeId;
-use crate::node::{KeyPin, Node, NodeStatus, Role};
-use crate::root::{
+use crate::cluster::root::{
     Begin, Change, DENIED_MAX, LINKS_MAX, NodeTrust, RootRefusal, Roots, Step, Told,
 };
-use crate::seal::{Epoch, Sealed};
+use crate::id::NodeId;
+use crate::keys::seal::{Epoch, Sealed};
+use crate::node::{KeyPin, Node, NodeStatus, Role};
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
 
 impl From<AbortError> for RootRefusal {
     fn from(error: AbortError) -> Self {

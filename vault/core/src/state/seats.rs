@@ -1,12 +1,12 @@
 //! Role changes and the managers' seats.
 
 use super::{Stamp, State};
-use crate::command::{Outcome, Refusal};
+use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
+use crate::node::membership::Recorded;
+use crate::node::seat::{Demotion, Seat, SeatChange};
 use crate::node::{Node, Role};
-use crate::root::NodeTrust;
-use crate::roster::Recorded;
-use crate::seat::{Demotion, Seat, SeatChange};
+use crate::state::command::{Outcome, Refusal};
 
 impl State {
     /// Returns the record of a node after an operator asked for this role.

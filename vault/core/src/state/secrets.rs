@@ -7,20 +7,20 @@ use std::sync::Arc;
 use coffer_pki::rotation::Generation;
 
 use super::{Stamp, State, no_version, not_found};
-use crate::canary::CanaryResult;
 use crate::cluster::Cluster;
-use crate::command::{
-    DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
-    UpdateObject,
-};
-use crate::event::EventAction;
 use crate::id::ObjectId;
+use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::limits::VERSION_LABELS_MAX;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
-use crate::seal::{Epoch, Kind, Sealed};
-use crate::table::Table;
-use crate::versioned::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::secret::canary::CanaryResult;
+use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::state::command::{
+    DestroyVersion, NewObject, NewVersion, ObjectKind, Outcome, Refusal, Resealed, SealedAt,
+    UpdateObject,
+};
+use crate::state::event::EventAction;
+use crate::state::table::Table;
 
 /// All objects of one class, with what they take.
 #[derive(Clone, Debug)]

@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use super::{Stamp, State, no_version, not_found};
 use crate::access::{SubjectName, Verb};
-use crate::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
-use crate::event::{EventAction, changes_of_service};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
+use crate::secret::{Class, Meta, VersionRef, Versioned};
+use crate::service::task::Task;
 use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
-use crate::task::Task;
+use crate::state::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
+use crate::state::event::{EventAction, changes_of_service};
 use crate::time::Timestamp;
-use crate::versioned::{Class, Meta, VersionRef, Versioned};
 
 impl State {
     pub(super) fn create_service(

@@ -4,17 +4,18 @@ use proptest::prelude::*;
 
 use super::tests::{at, cluster, entropy};
 use super::*;
-use crate::command::{
-    DestroyVersion, NewObject, NewTask, NewVersion, Resealed, SealedAt, UpdateObject,
-};
 use crate::id::TaskId;
+use crate::keys::seal::Sealed;
 use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
-use crate::seal::Sealed;
+use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
+use crate::service::task::Held;
 use crate::service::tests::{grant, granting};
-use crate::task::Held;
-use crate::versioned::{VersionLabel, VersionLimit};
+use crate::state::command::{
+    DestroyVersion, KeysAction, NewObject, NewTask, NewVersion, Resealed, SealedAt, SecretAction,
+    ServiceAction, UpdateObject,
+};
 
 /// A command in small numbers: objects and services of a handful, names of which some are equal.
 #[derive(Clone, Debug)]
@@ -81,7 +82,7 @@ fn report(n: u8, state: TaskState, held: Option<Vec<Held>>, seen: u64) -> Action
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let report = TaskReport { task: task(n), status, held, seen };
-    Action::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report])
+    Action::Service(ServiceAction::ReportTasks(NodeId::from_entropy(entropy(2)), vec![report]))
 }
 
 fn action(state: &State, step: &Step) -> Action {
@@ -93,9 +94,9 @@ fn action(state: &State, step: &Step) -> Action {
             let (id, name, sealed) = (id(*n), name(*called), sealed(*n, 1));
             let secret =
                 NewObject { id, name, labels, limit, is_template: false, driver: None, sealed };
-            Action::Create(class, vec![secret])
+            Action::Secret(SecretAction::Create(class, vec![secret]))
         }
-        Step::Remove(n) => Action::Remove(class, id(*n)),
+        Step::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
         Step::Rotate(ids, off, activate) => {
             let version = |n: &u8| {
                 // Sometimes sealed for a number that is not the next.
@@ -103,27 +104,31 @@ fn action(state: &State, step: &Step) -> Action {
                 let (id, sealed, activate, canary) = (id(*n), sealed(*n, 1), *activate, *off % 2);
                 NewVersion { id, number, sealed, activate, canary, label: None, expected: None }
             };
-            Action::Rotate(class, ids.iter().map(version).collect())
+            Action::Secret(SecretAction::Rotate(class, ids.iter().map(version).collect()))
         }
-        Step::Activate(n, version) => {
-            Action::Activate(class, vec![(id(*n), VersionRef::Number((*version).into()))])
-        }
-        Step::Rollback(n) => Action::Rollback(class, vec![id(*n)]),
+        Step::Activate(n, version) => Action::Secret(SecretAction::Activate(
+            class,
+            vec![(id(*n), VersionRef::Number((*version).into()))],
+        )),
+        Step::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
         Step::Destroy(n, version, is_forced) => {
             let (id, number, is_forced) = (id(*n), (*version).into(), *is_forced);
-            Action::DestroyVersion(class, DestroyVersion { id, number, is_forced })
+            Action::Secret(SecretAction::DestroyVersion(
+                class,
+                DestroyVersion { id, number, is_forced },
+            ))
         }
         Step::Run(n) => {
             let (id, service) = (task(*n), ServiceId::from_entropy(entropy(100 + n)));
             let (slot, node) = (1, NodeId::from_entropy(entropy(2)));
-            Action::ChangeTasks(vec![TaskChange::Create(NewTask {
+            Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(NewTask {
                 id,
                 service,
                 slot,
                 node,
                 attempt: 0,
                 beside: vec![],
-            })])
+            })]))
         }
         Step::Hold(n, secret, newest) => {
             let versions = state.secrets().get(id(*secret)).map_or(&[][..], |one| &one.versions);
@@ -135,12 +140,15 @@ fn action(state: &State, step: &Step) -> Action {
         Step::End(n) => report(*n, TaskState::Failed, None, 0),
         Step::Limit(n, limit) => {
             let limit = VersionLimit::parse((*limit).into()).ok();
-            Action::Update(class, UpdateObject { id: id(*n), expected: None, labels: None, limit })
+            Action::Secret(SecretAction::Update(
+                class,
+                UpdateObject { id: id(*n), expected: None, labels: None, limit },
+            ))
         }
         Step::Reseal(n, epoch) => {
             let current = state.secrets().get(id(*n)).map_or(1, |secret| secret.current());
             let what = SealedAt::Version(class, id(*n), current);
-            Action::Reseal(vec![Resealed { what, sealed: sealed(*n, *epoch) }])
+            Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: sealed(*n, *epoch) }]))
         }
         Step::CreateService(n, secret, pin) => {
             let called =
@@ -150,9 +158,14 @@ fn action(state: &State, step: &Step) -> Action {
             });
             let grants = vec![Grant { version, ..grant(id(*secret), called.as_str(), "x") }];
             let spec = granting(&format!("service-{n}"), grants);
-            Action::CreateService(ServiceId::from_entropy(entropy(100 + n)), Box::new(spec))
+            Action::Service(ServiceAction::Create(
+                ServiceId::from_entropy(entropy(100 + n)),
+                Box::new(spec),
+            ))
         }
-        Step::RemoveService(n) => Action::RemoveService(ServiceId::from_entropy(entropy(100 + n))),
+        Step::RemoveService(n) => {
+            Action::Service(ServiceAction::Remove(ServiceId::from_entropy(entropy(100 + n))))
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::limits::TASK_STOPPING_NS;
-use crate::task::{Task, TaskState};
+use crate::service::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 impl State {

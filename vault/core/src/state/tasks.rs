@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::Holder;
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
-use crate::task::Task;
+use crate::service::task::Task;
 
 /// Tasks by ID, by service and by node.
 #[derive(Clone, Debug, Default)]

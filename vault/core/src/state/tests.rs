@@ -3,28 +3,28 @@
 mod exact;
 
 use super::*;
-use crate::command::Refusal;
-use crate::command::{
-    DestroyVersion, NewObject, NewVersion, RaiseLevel, Resealed, SealedAt, UpdateObject,
-};
 use crate::feature::Level;
 use crate::id::{ClusterId, ENTROPY_BYTES, TaskId};
+use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, NodeStatus, Role};
-use crate::request::RequestId;
-use crate::seal::{Epoch, Kind, Sealed};
+use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::tests::{grant, granting, spec};
 use crate::service::{Grant, ServiceSpec};
-use crate::versioned::{VersionLabel, VersionLimit};
+use crate::state::command::{
+    ClusterAction, DestroyVersion, KeysAction, NewObject, NewVersion, RaiseLevel, Refusal,
+    Resealed, SealedAt, SecretAction, ServiceAction, UpdateObject,
+};
+use crate::state::request::RequestId;
 
 #[cfg(debug_assertions)]
 mod access;
 mod canary;
-mod comeback;
 mod drill;
 mod held;
 pub(super) mod nodes;
+mod reenrollment;
 mod renewals;
 mod rights;
 mod roots;
@@ -61,7 +61,7 @@ pub(crate) fn new_secret(n: u8, name: &str) -> NewObject {
 }
 
 pub(crate) fn create_secret(n: u8, name: &str) -> Action {
-    Action::Create(Class::Secret, vec![new_secret(n, name)])
+    Action::Secret(SecretAction::Create(Class::Secret, vec![new_secret(n, name)]))
 }
 
 pub(crate) fn create_cluster() -> Action {
@@ -82,11 +82,11 @@ pub(crate) fn create_cluster() -> Action {
         unlock_key: None,
         lock_version: 0,
         pending_unlock_key: None,
-        backups: crate::backups::Backups::default(),
-        roots: crate::root::Roots::default(),
+        backups: crate::cluster::backups::Backups::default(),
+        roots: crate::cluster::root::Roots::default(),
         api_root: None,
         audit: crate::audit::Heads::default(),
-        settings: crate::settings::Settings::default(),
+        settings: crate::cluster::settings::Settings::default(),
     };
     let node = Node {
         id: NodeId::from_entropy(entropy(2)),
@@ -100,7 +100,7 @@ pub(crate) fn create_cluster() -> Action {
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
-        seat: crate::seat::Seat::default(),
+        seat: crate::node::seat::Seat::default(),
         pins: vec![KeyPin([1; 32])],
         certificate: "pem".into(),
         certificate_end_secs: 2_000_000_000,
@@ -108,9 +108,9 @@ pub(crate) fn create_cluster() -> Action {
         machine: Machine::default(),
         confirmed: None,
         engine: None,
-        trust: crate::root::NodeTrust::default(),
+        trust: crate::cluster::root::NodeTrust::default(),
     };
-    Action::CreateCluster(Box::new(CreateCluster { cluster, node }))
+    Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })))
 }
 
 impl State {
@@ -186,7 +186,7 @@ fn a_request_that_was_refused_stays_refused() {
     let again = Command { request: Some(RequestId([3; 16])), ..at(20, create_secret(6, "a")) };
     let refused = state.run(3, again.clone());
     assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
-    state.run(4, at(20, Action::Remove(Class::Secret, id(5))));
+    state.run(4, at(20, Action::Secret(SecretAction::Remove(Class::Secret, id(5)))));
     assert_eq!(state.run(5, again), refused, "the name is free by now");
 }
 
@@ -199,10 +199,10 @@ fn a_secret_that_a_service_names_is_not_removed() {
     for (n, name) in [(7, "web"), (8, "api")] {
         let id = ServiceId::from_entropy(entropy(n));
         let spec = granting(name, vec![grant(secret, "a", "x")]);
-        state.run(u64::from(n), at(21, Action::CreateService(id, Box::new(spec))));
+        state.run(u64::from(n), at(21, Action::Service(ServiceAction::Create(id, Box::new(spec)))));
         names.push(id);
     }
-    let refused = state.run(9, at(22, Action::Remove(Class::Secret, secret)));
+    let refused = state.run(9, at(22, Action::Secret(SecretAction::Remove(Class::Secret, secret))));
     let name = SecretName::parse("a").unwrap();
     let services = vec!["api".to_string(), "web".to_string()];
     assert_eq!(
@@ -210,9 +210,15 @@ fn a_secret_that_a_service_names_is_not_removed() {
         Outcome::Refused(Refusal::InUse { kind: ObjectKind::Secret, name, services })
     );
     for id in names {
-        assert_eq!(state.run(10, at(23, Action::RemoveService(id))), Outcome::Done);
+        assert_eq!(
+            state.run(10, at(23, Action::Service(ServiceAction::Remove(id)))),
+            Outcome::Done
+        );
     }
-    assert_eq!(state.run(11, at(24, Action::Remove(Class::Secret, secret))), Outcome::Done);
+    assert_eq!(
+        state.run(11, at(24, Action::Secret(SecretAction::Remove(Class::Secret, secret)))),
+        Outcome::Done
+    );
     assert!(state.secrets().is_empty());
 }
 
@@ -229,7 +235,8 @@ fn a_grant_names_a_secret_by_id_and_by_its_own_name() {
         (vec![grant(secret, "b", "x"), grant(other, "c", "y")], vec!["b", "c"]),
     ] {
         let spec = granting("web", grants);
-        let outcome = state.run(3, at(21, Action::CreateService(id, Box::new(spec))));
+        let outcome =
+            state.run(3, at(21, Action::Service(ServiceAction::Create(id, Box::new(spec)))));
         let names = names.into_iter().map(ToString::to_string).collect();
         assert_eq!(outcome, Outcome::Refused(Refusal::GrantedSecretsMissing { names }));
     }
@@ -242,8 +249,12 @@ fn what_is_not_there_is_not_removed() {
     let secret = id(5);
     let service = ServiceId::from_entropy(entropy(6));
     for (action, kind, reference) in [
-        (Action::Remove(Class::Secret, secret), ObjectKind::Secret, secret.to_string()),
-        (Action::RemoveService(service), ObjectKind::Service, service.to_string()),
+        (
+            Action::Secret(SecretAction::Remove(Class::Secret, secret)),
+            ObjectKind::Secret,
+            secret.to_string(),
+        ),
+        (Action::Service(ServiceAction::Remove(service)), ObjectKind::Service, service.to_string()),
     ] {
         let outcome = state.run(2, at(20, action));
         assert_eq!(outcome, Outcome::Refused(Refusal::NotFound { kind, reference }));
@@ -265,7 +276,7 @@ pub(crate) fn new_version(n: u8, number: u32) -> NewVersion {
 }
 
 pub(crate) fn rotate(versions: Vec<NewVersion>) -> Action {
-    Action::Rotate(Class::Secret, versions)
+    Action::Secret(SecretAction::Rotate(Class::Secret, versions))
 }
 
 fn rotated(versions: &[(u8, u32)]) -> Outcome {
@@ -278,7 +289,7 @@ fn numbers(state: &State, n: u8) -> Vec<u32> {
 
 fn destroy(number: u32) -> Action {
     let one = DestroyVersion { id: id(5), number, is_forced: false };
-    Action::DestroyVersion(Class::Secret, one)
+    Action::Secret(SecretAction::DestroyVersion(Class::Secret, one))
 }
 
 fn tags(state: &State, n: u8) -> Vec<(String, u32)> {
@@ -298,7 +309,7 @@ fn a_rotation_makes_the_next_version_current_and_a_rollback_moves_the_labels_bac
     assert_eq!(state.run(3, at(30, rotate(vec![new_version(5, 2)]))), rotated(&[(5, 2)]));
     let rotated = [("current".to_owned(), 2), ("previous".to_owned(), 1)];
     assert_eq!(tags(&state, 5), rotated);
-    let back = Action::Rollback(Class::Secret, vec![id(5)]);
+    let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
     assert!(matches!(state.run(4, at(40, back)), Outcome::RolledBack(_)));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("previous".to_owned(), 2)]);
     assert_eq!(numbers(&state, 5), [1, 2]);
@@ -311,10 +322,21 @@ fn a_pending_version_is_read_only_once_it_is_activated() {
     state.run(3, at(30, rotate(vec![waiting])));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("pending".to_owned(), 2)]);
     let pending = VersionRef::Label(VersionLabel::pending());
-    state.run(4, at(40, Action::Activate(Class::Secret, vec![(id(5), pending.clone())])));
+    state.run(
+        4,
+        at(
+            40,
+            Action::Secret(SecretAction::Activate(Class::Secret, vec![(id(5), pending.clone())])),
+        ),
+    );
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2), ("previous".to_owned(), 1)]);
-    let again =
-        state.run(5, at(50, Action::Activate(Class::Secret, vec![(id(5), pending.clone())])));
+    let again = state.run(
+        5,
+        at(
+            50,
+            Action::Secret(SecretAction::Activate(Class::Secret, vec![(id(5), pending.clone())])),
+        ),
+    );
     let (kind, name) = (ObjectKind::Secret, SecretName::parse("a").unwrap());
     assert_eq!(again, Outcome::Refused(Refusal::NoVersion { kind, name, version: pending }));
 }
@@ -375,7 +397,8 @@ fn a_batch_with_one_taken_name_makes_nothing() {
     for names in [["x", "A"], ["x", "X"]] {
         let [first, second] = names;
         let batch = vec![new_secret(7, first), new_secret(8, second)];
-        let refused = state.run(3, at(30, Action::Create(Class::Secret, batch)));
+        let refused =
+            state.run(3, at(30, Action::Secret(SecretAction::Create(Class::Secret, batch))));
         assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{names:?}");
         assert_eq!(state.secrets().len(), 1, "{names:?}");
     }
@@ -388,7 +411,7 @@ fn versions_past_the_limit_are_dropped_but_none_that_is_labelled_or_pinned() {
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
     let service = granting("web", vec![pin]);
     let service_id = ServiceId::from_entropy(entropy(9));
-    state.run(4, at(30, Action::CreateService(service_id, Box::new(service))));
+    state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let blue = VersionLabel::parse("blue").unwrap();
     let labelled = NewVersion { label: Some(blue), ..new_version(5, 3) };
     state.run(5, at(30, rotate(vec![labelled])));
@@ -407,11 +430,11 @@ fn a_version_that_a_service_follows_by_its_label_is_not_destroyed() {
     let follows = Grant { version: VersionRef::Label(blue), ..grant(id(5), "a", "x") };
     let service = granting("web", vec![follows]);
     let service_id = ServiceId::from_entropy(entropy(9));
-    state.run(4, at(30, Action::CreateService(service_id, Box::new(service))));
+    state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let destroy = destroy(2);
     let refused = state.run(5, at(30, destroy.clone()));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { number: 2, .. })));
-    state.run(6, at(30, Action::RemoveService(service_id)));
+    state.run(6, at(30, Action::Service(ServiceAction::Remove(service_id))));
     assert_eq!(state.run(7, at(30, destroy)), Outcome::Done);
 }
 
@@ -425,7 +448,8 @@ fn a_version_that_is_needed_is_not_destroyed() {
     assert!(matches!(missing, Outcome::Refused(Refusal::NoVersion { .. })));
     assert_eq!(state.run(5, at(30, destroy(1))), Outcome::Done);
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2)]);
-    let back = state.run(6, at(30, Action::Rollback(Class::Secret, vec![id(5)])));
+    let back =
+        state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
     assert!(matches!(back, Outcome::Refused(Refusal::NoPrevious { .. })));
     state.run(7, at(30, rotate(vec![new_version(5, 3)])));
     assert_eq!(numbers(&state, 5), [2, 3], "a number is never used twice");
@@ -434,7 +458,10 @@ fn a_version_that_is_needed_is_not_destroyed() {
 #[test]
 fn configs_and_secrets_have_names_of_their_own() {
     let mut state = with_secret();
-    let outcome = state.run(3, at(30, Action::Create(Class::Config, vec![new_secret(6, "a")])));
+    let outcome = state.run(
+        3,
+        at(30, Action::Secret(SecretAction::Create(Class::Config, vec![new_secret(6, "a")]))),
+    );
     assert_eq!(outcome, Outcome::Created(vec![id(6)]));
     assert_eq!((state.secrets().len(), state.configs().len()), (1, 1));
 }
@@ -445,7 +472,10 @@ fn labels_change_only_for_who_has_seen_the_last_change() {
     let labels = Labels::parse([("k".to_owned(), "v".to_owned())].into()).unwrap();
     let update = |expected| {
         let labels = Some(labels.clone());
-        Action::Update(Class::Secret, UpdateObject { id: id(5), expected, labels, limit: None })
+        Action::Secret(SecretAction::Update(
+            Class::Secret,
+            UpdateObject { id: id(5), expected, labels, limit: None },
+        ))
     };
     let stale = state.run(3, at(30, update(Some(1))));
     assert_eq!(stale, Outcome::Refused(Refusal::OutOfSequence));
@@ -459,9 +489,11 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
     let mut state = with_secret();
     assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
     let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
-    let reseal = |what, epoch| Action::Reseal(vec![Resealed { what, sealed: under(epoch) }]);
+    let reseal = |what, epoch| {
+        Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: under(epoch) }]))
+    };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
-    state.run(3, at(30, Action::UseEpoch(Epoch(2).into())));
+    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     state.run(3, at(30, reseal(version, 2)));
     for kind in Kind::OWN {
         state.run(4, at(30, reseal(SealedAt::Own(kind), 2)));
@@ -475,12 +507,12 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
 #[test]
 fn a_value_is_never_resealed_under_a_key_that_did_not_come_into_use() {
     let mut state = with_secret();
-    state.run(3, at(30, Action::UseEpoch(Epoch(5).into())));
+    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(5).into()))));
     let what = SealedAt::Version(Class::Secret, id(5), 1);
     // Two deposed leaders had generated these keys.
     for epoch in [3, 7] {
         let sealed = Sealed { epoch: Epoch(epoch), ..sealed() };
-        state.run(4, at(30, Action::Reseal(vec![Resealed { what, sealed }])));
+        state.run(4, at(30, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed }]))));
         assert_eq!(state.secrets().get(id(5)).unwrap().versions[0].sealed.epoch, Epoch(1));
     }
 }
@@ -491,7 +523,7 @@ fn memory_is_counted_up_and_down() {
     let one = state.memory_bytes();
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
     assert!(state.memory_bytes() > one);
-    state.run(4, at(30, Action::Remove(Class::Secret, id(5))));
+    state.run(4, at(30, Action::Secret(SecretAction::Remove(Class::Secret, id(5)))));
     assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
 }
 
@@ -499,7 +531,7 @@ fn memory_is_counted_up_and_down() {
 #[test]
 fn nothing_new_comes_under_a_key_that_is_going_to_be_destroyed() {
     let mut state = with_secret();
-    state.run(3, at(30, Action::UseEpoch(Epoch(2).into())));
+    state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     let request = Some(RequestId([4; 16]));
     let send = |action| Command { request, ..at(30, action) };
     let late = state.run(4, send(create_secret(6, "b")));
@@ -507,7 +539,7 @@ fn nothing_new_comes_under_a_key_that_is_going_to_be_destroyed() {
     assert_eq!(state.run(5, at(30, rotate(vec![new_version(5, 2)]))), late);
     let sealed = Sealed { epoch: Epoch(2), ..sealed() };
     let again = NewObject { sealed, ..new_secret(6, "b") };
-    let made = state.run(6, send(Action::Create(Class::Secret, vec![again])));
+    let made = state.run(6, send(Action::Secret(SecretAction::Create(Class::Secret, vec![again]))));
     assert_eq!(made, Outcome::Created(vec![id(6)]), "the same request, sealed anew");
 }
 
@@ -516,7 +548,10 @@ fn the_feature_level_only_rises_and_says_which_version_raised_it() {
     let mut state = cluster();
     assert_eq!(state.level(), Level::FIRST);
     let raise = |level, version: &str| {
-        Action::RaiseLevel(RaiseLevel { level: Level(level), version: version.into() })
+        Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel {
+            level: Level(level),
+            version: version.into(),
+        }))
     };
     for (index, level, version, expected) in [
         (2, 3, "0.3.0", (3, "0.3.0")),

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{Stamp, State, not_found};
-use crate::command::{ObjectKind, Outcome, Refusal};
-use crate::event::EventAction;
+use crate::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Role;
-use crate::table::LookupError;
+use crate::state::command::{ObjectKind, Outcome, Refusal};
+use crate::state::event::EventAction;
+use crate::state::table::LookupError;
 use crate::time::Timestamp;
-use crate::token::{NewToken, Standing, Token, TokenDigest};
 
 /// All tokens that are remembered, by their IDs.
 #[derive(Clone, Debug, Default)]

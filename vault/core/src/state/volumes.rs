@@ -6,13 +6,13 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::State;
-use crate::command::Outcome;
 use crate::id::{NodeId, ObjectId};
 use crate::name::Folded;
 use crate::node::NodeStatus;
 use crate::service::Service;
-use crate::task::Held;
-use crate::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
+use crate::service::task::Held;
+use crate::service::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
+use crate::state::command::Outcome;
 
 /// The last report of each node. A node without one has the default report.
 #[derive(Clone, Debug, Default)]

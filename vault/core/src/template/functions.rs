@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use super::value::Value;
 use super::{Asked, Fault};
 use crate::limits::TEMPLATE_WORK_MAX;
-use crate::versioned::Class;
+use crate::secret::Class;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Function {

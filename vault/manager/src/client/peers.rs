@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use coffer_core::command::ManagerPlace;
 use coffer_core::health::Warning;
 use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{
     MANAGER_LIST_BYTES_MAX, MANAGERS_TOLD_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
 };
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::peer_set::MemberList;
 use coffer_core::node::{KeyPin, PINS_MAX};
-use coffer_core::peer_set::MemberList;
-use coffer_core::unlock::UnlockKey;
+use coffer_core::state::command::ManagerPlace;
 use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::backups::{Asked, Candidate, Schedule, Step};
-use coffer_core::command::Action;
+use coffer_core::cluster::backups::{Asked, Candidate, Schedule, Step};
 use coffer_core::id::ClusterId;
 use coffer_core::node::NodeStatus;
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_os::disk_space::RESERVE_BYTES;
@@ -107,7 +107,8 @@ async fn name_next(manager: &Manager, view: &View) {
         ready.map(|node| Candidate { node: node.id, is_leader: node.id == own }).collect();
     let now = clock::now().max(view.state.clock());
     let Some(maker) = cluster.backups.next(now, &ready) else { return };
-    if let Err(error) = manager.act(Action::Backup(Step::Ask(maker))).await {
+    if let Err(error) = manager.act(Action::Cluster(ClusterAction::Backup(Step::Ask(maker)))).await
+    {
         tracing::debug!(%error, "a backup waits");
     }
 }
@@ -123,7 +124,7 @@ async fn answer(manager: &Manager, asked: Asked, schedule: &Schedule) -> Result<
     loop {
         let waits = manager.consensus().view();
         let waits = waits.state.cluster().and_then(|cluster| cluster.backups.asked);
-        let report = Action::Backup(Step::Report(asked, told.clone()));
+        let report = Action::Cluster(ClusterAction::Backup(Step::Report(asked, told.clone())));
         if waits != Some(asked) || manager.act(report).await.is_ok() {
             return outcome.map(drop);
         }

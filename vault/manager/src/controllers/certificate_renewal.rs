@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::cluster::renewal::{Verdict, judge};
 use coffer_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
-use coffer_core::renewal::{Verdict, judge};
 use coffer_core::state::State;
 use coffer_os::{clock, entropy};
 use coffer_raft::View;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coffer_core::clocks::Difference;
+use coffer_core::cluster::clocks::Difference;
 use coffer_core::limits::{CLOCK_ASK_EVERY, DIAL_MS_MAX};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;

@@ -8,14 +8,14 @@ mod ring;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coffer_core::command::{Action, Resealed, SealedAt, UseEpoch};
-use coffer_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
-use coffer_core::pending_actions::PendingActions;
-use coffer_core::seal::{
+use coffer_core::cluster::pending_actions::PendingActions;
+use coffer_core::keys::seal::{
     DataKey, Epoch, KeyDigest, Kind, OpenError, SealContext, Sealed, open, seal,
 };
+use coffer_core::limits::{KEY_AFTER_LOCK_DELAY, RESEAL_BATCH_BYTES};
+use coffer_core::secret::Class;
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
+use coffer_core::state::command::{Action, KeysAction, Resealed, SealedAt, UseEpoch};
 use coffer_os::entropy;
 use coffer_raft::{ProposeError, View};
 use coffer_storage::keyring::Keyring;
@@ -160,7 +160,9 @@ async fn begin(
     let fulfils = wish.1.clone();
     leading.made = Some((wish, (epoch, digest)));
     // Replication sends the key ahead of this entry, so a majority has it once the entry commits.
-    manager.act(Action::UseEpoch(UseEpoch { epoch, digest: Some(digest), fulfils })).await?;
+    manager
+        .act(Action::Keys(KeysAction::UseEpoch(UseEpoch { epoch, digest: Some(digest), fulfils })))
+        .await?;
     reseal(manager).await
 }
 
@@ -174,10 +176,10 @@ async fn reseal(manager: &Manager) -> Result<(), RotationError> {
         }
         let batch = next_batch(&view.state, &ring, epoch)?;
         if batch.is_empty() {
-            manager.act(Action::DropEpochsBefore(epoch)).await?;
+            manager.act(Action::Keys(KeysAction::DropEpochsBefore(epoch))).await?;
             return Ok(());
         }
-        manager.act(Action::Reseal(batch)).await?;
+        manager.act(Action::Keys(KeysAction::Reseal(batch))).await?;
     }
 }
 

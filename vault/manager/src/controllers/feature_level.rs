@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::{Action, RaiseLevel};
 use coffer_core::feature::{Level, next_level};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, ClusterAction, RaiseLevel};
 use coffer_raft::View;
 
 use super::{Controller, Next};
@@ -44,7 +44,9 @@ async fn raise(manager: &Manager, members: &[Level], version: &str) -> Result<()
     let level = next_level(current, members);
     if level > current {
         let version = version.to_owned();
-        manager.act(Action::RaiseLevel(RaiseLevel { level, version })).await?;
+        manager
+            .act(Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version })))
+            .await?;
         tracing::info!(%level, "the cluster's feature level rose");
     }
     Ok(())

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::node::Role;
-use coffer_core::pending_actions::PendingActions;
 use coffer_core::state::State;
 use coffer_raft::View;
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::{Action, ManagerPlace};
 use coffer_core::node::Machine;
+use coffer_core::state::command::{Action, ManagerPlace, NodeAction};
 use coffer_core::time::Timestamp;
 use coffer_os::address;
 use coffer_raft::ProposeError;
@@ -50,7 +50,7 @@ pub async fn announce(
         place.machine = machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
         place.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
         let is_known = place.is_known_of(&node)
-            || manager.act(Action::PlaceManager(id, place.clone())).await.is_ok();
+            || manager.act(Action::Node(NodeAction::PlaceManager(id, place.clone()))).await.is_ok();
         if !is_known {
             sleep(AGAIN).await;
         } else if !has_more_to_say(&manager, &mut silence).await {

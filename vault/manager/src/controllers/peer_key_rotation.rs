@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::Action;
-use coffer_core::seat::{Seat, SeatChange};
+use coffer_core::node::seat::{Seat, SeatChange};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_raft::View;
 
 use super::{Controller, Next};
@@ -49,7 +49,7 @@ impl Controller for PeerKeyRotation {
         let seat = own_seat(manager, &manager.read().await?.state);
         let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
         let own = manager.membership();
-        manager.act(Action::ChangeSeat(own.node, own.raft_id, change)).await?;
+        manager.act(Action::Node(NodeAction::ChangeSeat(own.node, own.raft_id, change))).await?;
         Ok(Next::Change)
     }
 }

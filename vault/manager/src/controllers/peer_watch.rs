@@ -7,8 +7,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
-use coffer_core::peer_set::{Exclusion, ProbeReply, is_removal_certain};
-use coffer_core::seat::Demotion;
+use coffer_core::node::peer_set::{Exclusion, ProbeReply, is_removal_certain};
+use coffer_core::node::seat::Demotion;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::manager::Manager;

@@ -1,17 +1,17 @@
 //! On the leader: moves Raft's membership toward the managers' records, one step at a time, and
-//! records which managers are down. `coffer_core::roster` decides the steps.
+//! records which managers are down. `coffer_core::node::membership` decides the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::Action;
 use coffer_core::limits::MANAGER_SILENT_MS;
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::membership::{MembershipStep, Recorded, Roster};
+use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{Node, NodeStatus};
-use coffer_core::roster::{MembershipStep, Recorded, Roster};
-use coffer_core::seat::SeatChange;
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_raft::{MemberChange, MemberChangeError, Standing, View};
 use tokio::time::Instant;
 
@@ -164,9 +164,9 @@ async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Resul
             let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
             if change == SeatChange::StartDemotion && is_silent {
                 // It gets no heartbeats after this, and `node rm` needs to know that it is down.
-                manager.act(Action::ReportNodes(vec![(id, NodeStatus::Down)])).await?;
+                manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
             }
-            manager.act(Action::ChangeSeat(id, raft_id, change)).await?;
+            manager.act(Action::Node(NodeAction::ChangeSeat(id, raft_id, change))).await?;
             return Ok(());
         }
     };
@@ -185,7 +185,7 @@ impl RaftMembership {
         });
         let changed: Vec<_> = changed.collect();
         if !changed.is_empty()
-            && let Err(error) = manager.act(Action::ReportNodes(changed)).await
+            && let Err(error) = manager.act(Action::Node(NodeAction::Report(changed))).await
         {
             tracing::debug!(%error, "cannot record which managers are down");
         }
@@ -213,8 +213,8 @@ mod tests {
 
     use coffer_core::id::NodeId;
     use coffer_core::node::KeyPin;
-    use coffer_core::roster::Member;
-    use coffer_core::seat::{Demotion, Seat};
+    use coffer_core::node::membership::Member;
+    use coffer_core::node::seat::{Demotion, Seat};
 
     use super::*;
 

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::{Action, Refusal};
-use coffer_core::root::{Step, Told};
+use coffer_core::cluster::root::{Step, Told};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_pki::identity::verify_chain;
@@ -123,7 +123,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
 
 /// One step. That another one came first is no failure.
 async fn step(manager: &Manager, step: Step) -> Result<(), CallError> {
-    passed(manager.act(Action::Root(step)).await.map(drop))
+    passed(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
 }
 
 fn passed(done: Result<(), CallError>) -> Result<(), CallError> {

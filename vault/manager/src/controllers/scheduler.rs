@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::command::Action;
 use coffer_core::id::TaskId;
 use coffer_core::schedule::{is_about_values, plan};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, ServiceAction};
 use coffer_os::throttle::Throttle;
 use coffer_os::{clock, entropy};
 use coffer_raft::View;
@@ -51,7 +51,7 @@ impl Controller for Scheduler {
             })
             .await;
         if !plan.changes.is_empty() {
-            manager.act(Action::ChangeTasks(plan.changes)).await?;
+            manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
             // Tasks that keep failing would otherwise keep a core busy.
             rest.take().await;
             return Ok(Next::Now);

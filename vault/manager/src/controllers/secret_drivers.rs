@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use coffer_core::driver::{Driver, DriverName};
 use coffer_core::id::ObjectId;
+use coffer_core::keys::seal::{Plaintext, ValueSizeError};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::seal::{Plaintext, ValueSizeError};
+use coffer_core::secret::Class;
+use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
 use coffer_http::unix::{Local, LocalError};
 use coffer_os::error_chain::chain;
 use coffer_raft::View;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::canary::Decision;
-use coffer_core::command::Action;
-use coffer_core::rollout::{Watched, decide};
+use coffer_core::secret::Class;
+use coffer_core::secret::canary::Decision;
+use coffer_core::secret::rollout::{Watched, decide};
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
+use coffer_core::state::command::{Action, SecretAction};
 use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_raft::View;
@@ -64,7 +64,7 @@ impl Controller for SecretRollout {
 
 async fn take(manager: &Manager, decision: Decision) -> Result<(), CallError> {
     let (class, failure) = (decision.class, decision.failure.clone());
-    manager.act(Action::EndCanary(Box::new(decision))).await?;
+    manager.act(Action::Secret(SecretAction::EndCanary(Box::new(decision)))).await?;
     match failure {
         None => tracing::info!(%class, "the canary passed: all tasks get the new versions"),
         Some(failure) => tracing::warn!(%class, failure.service, "the canary failed: rolled back"),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::ObjectId;
+use coffer_core::secret::Class;
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
 use coffer_pki::validity::Validity;
 use coffer_raft::View;
 

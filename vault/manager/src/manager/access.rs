@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use coffer_core::access::{CodeDigest, Rights, Step};
 use coffer_core::cluster::{ApiRoot, Cluster};
-use coffer_core::command::{Action, Refusal};
+use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::limits::PAGE_BYTES_MAX;
-use coffer_core::places::LimitKey;
-use coffer_core::seal::{Kind, Plaintext, seal};
-use coffer_core::versioned::{Class, VersionRef, Versioned};
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::secret::{Class, VersionRef, Versioned};
+use coffer_core::state::command::{Action, ClusterAction, Refusal, SecretAction};
 use coffer_memory::Guarded;
 use coffer_os::{clock, counted_as, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
@@ -98,7 +98,8 @@ impl Manager {
             (0..=versions.len() / VALUES_PER_READ)
                 .try_for_each(|_| self.count(Limited::Reads, key))?;
         }
-        let index = self.act_for(context, Action::Read(versions)).await?.index;
+        let index =
+            self.act_for(context, Action::Secret(SecretAction::Read(versions))).await?.index;
         let opened = found.into_iter().map(|(secret, version)| {
             let value = self.open_version(Class::Secret, secret.id, version)?;
             Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
@@ -174,10 +175,10 @@ impl Manager {
         for _ in 0..SEAL_TRIES {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &value);
-            let action = Action::SetApiRoot(
+            let action = Action::Cluster(ClusterAction::SetApiRoot(
                 ApiRoot { certificate: certificate.clone(), key, is_known_to_former: false },
                 replaces,
-            );
+            ));
             match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(Refusal::OldKey)) => {}
                 other => return Ok(other.map(drop)?),

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::cluster::Cluster;
-use coffer_core::comeback::{TooLate, may_return};
-use coffer_core::command::{Action, Issued, ObjectKind, Refusal};
+use coffer_core::cluster::join_token::{Standing, TokenDigest};
+use coffer_core::cluster::reenrollment::{TooLate, may_return};
+use coffer_core::cluster::root::NodeTrust;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
+use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::labels::Labels;
+use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
-use coffer_core::root::NodeTrust;
-use coffer_core::seal::{Kind, Plaintext, seal};
-use coffer_core::seat::Seat;
+use coffer_core::secret::Meta;
+use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, ObjectKind, Refusal};
 use coffer_core::time::Timestamp;
-use coffer_core::token::{Standing, TokenDigest};
-use coffer_core::versioned::Meta;
 use coffer_os::{clock, entropy};
 use coffer_pki::csr::{self, CsrError};
 use coffer_pki::external::Wanted;
@@ -239,7 +239,7 @@ impl Manager {
             engine: level.is_none().then(|| Engine { request: request.to_vec() }),
             trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
         };
-        let admitted = match self.act(Action::AdmitNode(Box::new(node))).await {
+        let admitted = match self.act(Action::Node(NodeAction::Admit(Box::new(node)))).await {
             Err(CallError::Refused(refusal @ Refusal::TokenWorthless { .. })) => {
                 return Err(refuse_token(&refusal));
             }
@@ -305,7 +305,7 @@ impl Manager {
             issued.request = request.to_vec();
         }
         self.renewals.lock().count(id, self.now().secs());
-        self.act(Action::RenewNode(id, issued, Some(proven))).await?;
+        self.act(Action::Node(NodeAction::Renew(id, issued, Some(proven)))).await?;
         Ok(id)
     }
 
@@ -329,7 +329,10 @@ impl Manager {
             let (ring, seal_context) = (self.keys.ring(), Cluster::seal_context(cluster.id, kind));
             let key = ring.in_use(view.state.key_in_use());
             let sealed = seal(key, &seal_context, entropy::random(), &value);
-            match self.act_for(context.clone(), Action::RotateToken(role, sealed)).await {
+            match self
+                .act_for(context.clone(), Action::Cluster(ClusterAction::RotateToken(role, sealed)))
+                .await
+            {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return Ok(other?.index),
             }

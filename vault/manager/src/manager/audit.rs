@@ -6,10 +6,10 @@ use std::sync::Arc;
 use coffer_audit::{Audit, Settings};
 use coffer_core::audit::{Checkpoint, Log, Published, Report, Step};
 use coffer_core::cluster::Cluster;
-use coffer_core::command::{Action, Refusal};
 use coffer_core::id::NodeId;
-use coffer_core::seal::{Kind, Plaintext, seal};
+use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::state::State;
+use coffer_core::state::command::{Action, Refusal};
 use coffer_os::{entropy, fail_stop, simulation};
 use coffer_storage::folder::Folder;
 use coffer_storage::log::{LogKey, MarkFile, Place};
@@ -137,7 +137,7 @@ impl Manager {
 #[cfg(test)]
 mod tests {
     use coffer_audit::{Called, Record};
-    use coffer_core::command::Actor;
+    use coffer_core::state::command::Actor;
     use coffer_os::disk_space::Space;
     use coffer_storage::log;
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
-use coffer_core::command::{Action, Refusal};
 use coffer_core::id::NodeId;
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed, seal};
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{LOCK_PATIENCE, LOCK_SILENCE_TIMEOUT};
-use coffer_core::seal::{Kind, OpenError, Plaintext, Sealed, seal};
-use coffer_core::unlock::UnlockKey;
+use coffer_core::state::command::{Action, KeysAction, Refusal};
 use coffer_os::entropy;
 use coffer_raft::Freshness;
 use coffer_storage::diskkey::Locked;
@@ -73,12 +73,12 @@ impl Manager {
     ) -> Result<Option<Locked>, LockingError> {
         let cluster = self.cluster_as(Freshness::Newest).await?;
         if is_on && cluster.unlock_key.is_none() {
-            let action = |key| Action::SetAutolock(Some(key));
+            let action = |key| Action::Keys(KeysAction::SetAutolock(Some(key)));
             self.act_with_key(context, Kind::PendingUnlockKey, &unlock_key(), action).await?;
             return Ok(self.unlock_keys(Freshness::Newest).await?.pending);
         }
         if !is_on && cluster.wants_autolock() {
-            self.act_for(context, Action::SetAutolock(None)).await?;
+            self.act_for(context, Action::Keys(KeysAction::SetAutolock(None))).await?;
         }
         Ok(None)
     }
@@ -89,7 +89,8 @@ impl Manager {
             return Err(LockingError::Off);
         }
         let (kind, key) = (Kind::PendingUnlockKey, unlock_key());
-        match self.act_with_key(context, kind, &key, Action::RotateUnlockKey).await {
+        let rotate = |key| Action::Keys(KeysAction::RotateUnlockKey(key));
+        match self.act_with_key(context, kind, &key, rotate).await {
             Err(CallError::Refused(Refusal::OutOfSequence)) => return Err(LockingError::Off),
             other => other?,
         }
@@ -108,7 +109,8 @@ impl Manager {
             let is_active = cluster.active_lock_version() == Some(version);
             return if is_active { Ok(()) } else { Err(LockingError::Superseded) };
         };
-        let action = |key| Action::ActivateUnlockKey(VersionedUnlockKey { version, key });
+        let action =
+            |key| Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey { version, key }));
         match self.act_with_key(context, Kind::UnlockKey, &pending.key, action).await {
             Err(CallError::Refused(Refusal::OutOfSequence)) => Err(LockingError::Superseded),
             other => Ok(other?),

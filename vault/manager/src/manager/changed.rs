@@ -1,7 +1,7 @@
 //! The result of a change.
 
-use coffer_core::command::{Outcome, RolledBack};
 use coffer_core::id::ObjectId;
+use coffer_core::state::command::{Outcome, RolledBack};
 
 use super::CallError;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use coffer_core::clocks::Difference;
+use coffer_core::cluster::clocks::Difference;
 use coffer_core::limits::CLOCK_KNOWN_FOR;
 use parking_lot::Mutex;
 

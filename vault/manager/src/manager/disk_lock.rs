@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coffer_core::command::Action;
 use coffer_core::limits::LOCK_PATIENCE;
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_memory::GuardError;
 use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
@@ -290,7 +290,7 @@ fn has_left_old_log(manager: &Manager) -> bool {
 async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
     let consensus = manager.consensus();
     // An entry that stands in the new segment: the last one before a snapshot is always kept.
-    manager.act(Action::ReportNodes(Vec::new())).await?;
+    manager.act(Action::Node(NodeAction::Report(Vec::new()))).await?;
     manager.read().await?;
     consensus.snapshot_now().await.map_err(CallError::from)?;
     consensus.purge_behind_snapshot().await.map_err(CallError::from)?;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use coffer_core::unlock::UnlockKey;
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_os::entropy;
 use coffer_os::state_dir::HomeError;
 use coffer_pki::Credentials;

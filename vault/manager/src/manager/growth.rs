@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::Names;
-use coffer_core::command::{Action, Actor};
-use coffer_core::growth::{Growth, NoRoom};
+use coffer_core::state::command::{Action, Actor};
+use coffer_core::state::growth::{Growth, NoRoom};
 use parking_lot::Mutex;
 
 use super::Manager;

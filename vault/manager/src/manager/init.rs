@@ -7,21 +7,21 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use coffer_core::backups::Backups;
+use coffer_core::cluster::backups::Backups;
+use coffer_core::cluster::root::{NodeTrust, Roots};
+use coffer_core::cluster::settings::{Settings, SettingsChange};
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
-use coffer_core::command::{Action, CreateCluster, Issued};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId};
+use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::Labels;
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
-use coffer_core::root::{NodeTrust, Roots};
-use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
-use coffer_core::seat::Seat;
-use coffer_core::settings::{Settings, SettingsChange};
+use coffer_core::secret::Meta;
+use coffer_core::state::command::{Action, ClusterAction, CreateCluster, Issued};
 use coffer_core::time::Timestamp;
-use coffer_core::unlock::UnlockKey;
-use coffer_core::versioned::Meta;
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
@@ -138,7 +138,7 @@ pub async fn init_cluster_in(
     let first = CreateCluster { cluster: root.cluster, node };
     founded.map_err(ManagerError::from)?;
     consensus.lead().await.map_err(CallError::from)?;
-    manager.act(Action::CreateCluster(Box::new(first))).await?;
+    manager.act(Action::Cluster(ClusterAction::Create(Box::new(first)))).await?;
     Ok(manager)
 }
 

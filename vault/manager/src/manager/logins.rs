@@ -7,8 +7,8 @@ use std::sync::Arc;
 use coffer_core::access::{
     AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
 };
-use coffer_core::command::{Action, Refusal};
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::state::command::{Action, Refusal};
 use coffer_os::clock;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::jwt::{self, Expected, Jwt, JwtError};

@@ -1,12 +1,12 @@
 //! Asking managers who the managers are, after this worker was away: whoever answers has to prove a key that is known
-//! here, or one that such a key vouches for. What follows from the answers, `coffer_core::manager_list` decides.
+//! here, or one that such a key vouches for. What follows from the answers, `coffer_core::node::manager_list` decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coffer_core::id::ClusterId;
 use coffer_core::limits::MANAGER_POLL_MS_MAX;
-use coffer_core::manager_list::{ListedManager, Statement};
+use coffer_core::node::manager_list::{ListedManager, Statement};
 use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
 use coffer_pki::public::KeyDigest;

@@ -1,7 +1,7 @@
 //! What is counted while the daemon runs, for the metrics: numbers only, no name and no value.
 
-use coffer_core::growth::NoRoom;
-use coffer_core::reason;
+use coffer_core::state::growth::NoRoom;
+use coffer_core::state::reason;
 use coffer_os::counters::{Counter, CounterOf};
 use coffer_raft::ProposeError;
 use parking_lot::Mutex;

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::assignment::Assignments;
-use coffer_core::command::{Action, ObjectKind, Refusal};
+use coffer_core::cluster::root::Step;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::MANAGERS_TOLD_MAX;
+use coffer_core::node::presence::{Presence, SessionsTooMany};
 use coffer_core::node::{Availability, Described, Node, NodeStatus, Role};
-use coffer_core::presence::{Presence, SessionsTooMany};
-use coffer_core::root::Step;
+use coffer_core::service::assignment::Assignments;
+use coffer_core::state::command::{Action, ClusterAction, NodeAction, ObjectKind, Refusal};
 use coffer_core::state::{CanaryOrders, State};
 use coffer_os::entropy;
 use coffer_os::throttle::Throttle;
@@ -338,7 +338,7 @@ impl Manager {
             return Ok(());
         }
         tracing::info!(node = %node.id, hostname = said.hostname, "a worker says what it is");
-        self.act(Action::DescribeNode(node.id, Box::new(said))).await.map(drop)
+        self.act(Action::Node(NodeAction::Describe(node.id, Box::new(said)))).await.map(drop)
     }
 
     /// A node is heard, and says what it is now.
@@ -387,7 +387,7 @@ impl Manager {
     async fn acknowledge(&self, view: &View, id: NodeId, trusted: &[u8]) -> Result<(), CallError> {
         let trust = view.state.told(id).filter(|told| told.bundle.as_bytes() == trusted);
         let Some(ack) = trust.and_then(|told| told.ack) else { return Ok(()) };
-        match self.act(Action::Root(Step::Acknowledge(id, ack))).await {
+        match self.act(Action::Cluster(ClusterAction::Root(Step::Acknowledge(id, ack)))).await {
             // The rotation went on meanwhile: the node is told again.
             Ok(_) | Err(CallError::Refused(Refusal::Root(_))) => Ok(()),
             Err(error) => Err(error),
@@ -402,7 +402,7 @@ impl Manager {
             leading.presence.keep(|other| other != id);
         }
         tracing::info!(node = %id, "a worker left");
-        self.act(Action::ReportNodes(vec![(id, NodeStatus::Down)])).await?;
+        self.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
         Ok(())
     }
 }
@@ -420,7 +420,7 @@ async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result
     for (id, status) in &changed {
         tracing::info!(node = %id, ?status, "a worker's status changed");
     }
-    match manager.act(Action::ReportNodes(changed)).await {
+    match manager.act(Action::Node(NodeAction::Report(changed))).await {
         Err(CallError::Propose(ProposeError::Stopped)) => return Err(ProposeError::Stopped),
         Err(error) => tracing::debug!(%error, "what is heard of workers waits"),
         Ok(_) => {}

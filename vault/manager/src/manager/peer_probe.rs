@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::PROBE_TIMEOUT;
-use coffer_core::manager_list::ListedManager;
 use coffer_core::node::KeyPin;
-use coffer_core::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::peer_set::{Exclusion, ProbeReply, exclusion};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use futures_util::future::join_all;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::access::{AccessRefusal, RefusalKind};
 use coffer_core::limits::{GUESSES, LOGINS, PROGRAM_LOGINS, READS};
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 

@@ -1,10 +1,10 @@
 //! A rotation of the root, as operators ask for it, and its last step.
 
+use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
 use coffer_core::cluster::{Cluster, Signer};
-use coffer_core::command::{Action, Refusal};
+use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
-use coffer_core::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
-use coffer_core::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_os::{clock, entropy};
 use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
 use coffer_pki::external::{Wanted, ask_cross};
@@ -138,8 +138,12 @@ impl Manager {
         loop {
             let begin = self.plan_root(&self.read().await?, wanted).await?;
             let id = begin.id;
-            let acted =
-                self.act_for(context.clone(), Action::Root(Step::Begin(Box::new(begin)))).await;
+            let acted = self
+                .act_for(
+                    context.clone(),
+                    Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(begin)))),
+                )
+                .await;
             tries_left -= 1;
             match acted {
                 Err(CallError::Refused(
@@ -249,7 +253,9 @@ impl Manager {
         if !external.is_empty() {
             self.try_external(&cluster.root_certificate, &external).await?;
         }
-        Ok(self.act_for(context, Action::Root(Step::SignBy(external))).await?)
+        Ok(self
+            .act_for(context, Action::Cluster(ClusterAction::Root(Step::SignBy(external))))
+            .await?)
     }
 
     /// Has an external CA sign a certificate whose key is thrown away, before anything depends on it.
@@ -276,7 +282,7 @@ impl Manager {
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let change = cluster.roots.change.as_ref();
         let id = change.ok_or_else(|| Refusal::from(RootRefusal::Nothing))?.rotation.id;
-        self.act_for(context, Action::Root(Step::Abort(id))).await?;
+        self.act_for(context, Action::Cluster(ClusterAction::Root(Step::Abort(id)))).await?;
         Ok(id)
     }
 
@@ -293,7 +299,10 @@ impl Manager {
             let is_changed = finish.signer != cluster.roots.generation;
             let tokens = is_changed.then(|| Box::new(self.new_tokens(&view, cluster)));
             tries_left -= 1;
-            match self.act(Action::Root(Step::Finish(id, phase, tokens))).await {
+            match self
+                .act(Action::Cluster(ClusterAction::Root(Step::Finish(id, phase, tokens))))
+                .await
+            {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other.map(drop),
             }
@@ -311,7 +320,7 @@ impl Manager {
     fn seal_new(
         &self,
         view: &View,
-        seal_context: &coffer_core::seal::SealContext,
+        seal_context: &coffer_core::keys::seal::SealContext,
         value: &[u8],
     ) -> Sealed {
         let ring = self.keys.ring();

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use coffer_core::command::Refusal;
 use coffer_core::id::NodeId;
 use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
-use coffer_core::roster::{Member, Obstacle, Roster, has_majority};
+use coffer_core::node::membership::{Member, Obstacle, Roster, has_majority};
 use coffer_core::state::State;
+use coffer_core::state::command::Refusal;
 use coffer_raft::Standing;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

@@ -1,15 +1,17 @@
 //! Secrets and configs, as asked for: values are sealed here, and what was asked becomes one command.
 //! Functions named after secrets work on configs, too: `class` says which.
 
-use coffer_core::command::{Action, DestroyVersion, NewObject, NewVersion, Refusal, UpdateObject};
-use coffer_core::driver::Driver;
 use coffer_core::id::{ENTROPY_BYTES, ObjectId};
+use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
+use coffer_core::secret::driver::Driver;
+use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_core::state::State;
+use coffer_core::state::command::{
+    Action, DestroyVersion, NewObject, NewVersion, Refusal, SecretAction, UpdateObject,
+};
 use coffer_core::template::{Template, TemplateError};
-use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_os::entropy;
 use ring::digest;
 
@@ -60,7 +62,10 @@ impl Manager {
         }
         for tries_left in (0..SEAL_TRIES).rev() {
             let objects = self.seal_first(class, &drafts);
-            match self.act_for(context.clone(), Action::Create(class, objects)).await {
+            match self
+                .act_for(context.clone(), Action::Secret(SecretAction::Create(class, objects)))
+                .await
+            {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other,
             }
@@ -106,7 +111,10 @@ impl Manager {
             }
             let sealed =
                 self.seal_next((&view.state, &context), class, &versions, readers, label.as_ref())?;
-            match self.act_for(context.clone(), Action::Rotate(class, sealed)).await {
+            match self
+                .act_for(context.clone(), Action::Secret(SecretAction::Rotate(class, sealed)))
+                .await
+            {
                 Err(CallError::Refused(late)) if late.is_sealed_too_late() && tries_left > 0 => {}
                 other => return other,
             }
@@ -186,7 +194,7 @@ impl Manager {
         let references: Vec<_> = targets.iter().map(|(reference, _)| reference.as_str()).collect();
         let objects = self.find_values(&context, class, &references).await?;
         let targets = objects.iter().copied().zip(targets.into_iter().map(|one| one.1)).collect();
-        self.change(context, objects, Action::Activate(class, targets)).await
+        self.change(context, objects, Action::Secret(SecretAction::Activate(class, targets))).await
     }
 
     /// Makes the previous versions current again: all or none.
@@ -198,7 +206,7 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let references: Vec<_> = references.iter().map(String::as_str).collect();
         let ids = self.find_values(&context, class, &references).await?;
-        self.change(context, ids.clone(), Action::Rollback(class, ids)).await
+        self.change(context, ids.clone(), Action::Secret(SecretAction::Rollback(class, ids))).await
     }
 
     /// Destroys one version; also from under the tasks that hold it, if it is forced.
@@ -211,7 +219,8 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let id = self.find_value(&context, class, reference).await?;
         let one = DestroyVersion { id, number, is_forced };
-        self.change(context, vec![id], Action::DestroyVersion(class, one)).await
+        self.change(context, vec![id], Action::Secret(SecretAction::DestroyVersion(class, one)))
+            .await
     }
 
     /// Changes labels or the version limit.
@@ -223,7 +232,8 @@ impl Manager {
         change: impl FnOnce(ObjectId) -> UpdateObject,
     ) -> Result<Changed, CallError> {
         let id = self.find_value(&context, class, reference).await?;
-        self.change(context, vec![id], Action::Update(class, change(id))).await
+        self.change(context, vec![id], Action::Secret(SecretAction::Update(class, change(id))))
+            .await
     }
 
     /// Removes a secret or config.
@@ -234,7 +244,7 @@ impl Manager {
         reference: &str,
     ) -> Result<Changed, CallError> {
         let id = self.find_value(&context, class, reference).await?;
-        self.change(context, vec![id], Action::Remove(class, id)).await
+        self.change(context, vec![id], Action::Secret(SecretAction::Remove(class, id))).await
     }
 }
 

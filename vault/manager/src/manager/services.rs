@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Verb};
-use coffer_core::command::{Action, TaskChange, UpdateService};
 use coffer_core::id::{NodeId, ServiceId};
 use coffer_core::limits::TASK_CHANGES_MAX;
+use coffer_core::service::task::TaskState;
+use coffer_core::service::volume::{VolumeReport, refuse_false_volume};
 use coffer_core::service::{Service, ServiceSpec, refuse_endless_job, refuse_stale_pins};
-use coffer_core::task::TaskState;
-use coffer_core::volume::{VolumeReport, refuse_false_volume};
+use coffer_core::state::command::{Action, ServiceAction, TaskChange, UpdateService};
 use coffer_os::entropy;
 
 use super::{CallError, Changed, Manager, RequestContext};
@@ -24,7 +24,7 @@ impl Manager {
         let spec = spec.checked()?;
         refuse_false_volume(None, &spec)?;
         let id = ServiceId::from_entropy(entropy::random());
-        self.act_for(context, Action::CreateService(id, Box::new(spec))).await
+        self.act_for(context, Action::Service(ServiceAction::Create(id, Box::new(spec)))).await
     }
 
     /// Gives the service another specification, if it is as the caller has seen it.
@@ -49,7 +49,8 @@ impl Manager {
         }
         let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
         let update = UpdateService { id, expected, spec: Box::new(spec) };
-        self.change(context, vec![id.object()], Action::UpdateService(update)).await
+        self.change(context, vec![id.object()], Action::Service(ServiceAction::Update(update)))
+            .await
     }
 
     /// Gives the service its previous specification back.
@@ -61,7 +62,12 @@ impl Manager {
     ) -> Result<Changed, CallError> {
         let service = self.find_service(&context, reference).await?;
         let (id, expected) = (service.id, expected.or(Some(service.meta.version_index)));
-        self.change(context, vec![id.object()], Action::RollbackService(id, expected)).await
+        self.change(
+            context,
+            vec![id.object()],
+            Action::Service(ServiceAction::Rollback(id, expected)),
+        )
+        .await
     }
 
     /// Removes the service that the reference names. A volume that is in use has to be forced.
@@ -72,7 +78,7 @@ impl Manager {
         is_forced: bool,
     ) -> Result<Changed, CallError> {
         let service = self.find_service(&context, reference).await?;
-        let action = Action::RemoveService(service.id);
+        let action = Action::Service(ServiceAction::Remove(service.id));
         if !is_forced {
             self.judge(&context, &action).await?;
             self.consensus.with_state(|state| state.require_unused(&service))?;
@@ -97,7 +103,11 @@ impl Manager {
         }
         drop(state);
         for some in changes.chunks(TASK_CHANGES_MAX) {
-            self.act_for(context.clone(), Action::ChangeTasks(some.to_vec())).await?;
+            self.act_for(
+                context.clone(),
+                Action::Service(ServiceAction::ChangeTasks(some.to_vec())),
+            )
+            .await?;
         }
         Ok((changes.len(), engines))
     }
@@ -109,7 +119,7 @@ impl Manager {
         report: VolumeReport,
     ) -> Result<Option<Action>, CallError> {
         let news = self.read().await?.state.volume_news(node, report);
-        Ok(news.map(|report| Action::ReportVolumes(node, Box::new(report))))
+        Ok(news.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 
     /// Stores the `news`, and returns the volumes whose consumers the node may restart now.

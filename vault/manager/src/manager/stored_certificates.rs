@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use coffer_core::health::StoredCertificate;
 use coffer_core::id::ObjectId;
+use coffer_core::secret::Class;
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
 use coffer_pki::validity::Validity;
 use parking_lot::Mutex;
 

@@ -1,10 +1,10 @@
 //! Join tokens beside the two standing ones, as operators ask for them.
 
-use coffer_core::command::{Action, ObjectKind, Refusal};
+use coffer_core::cluster::join_token::{NewToken, TokenDigest};
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::limits::{REENROLL_SECS_MAX, TOKEN_TTL_SECS_MAX};
 use coffer_core::node::Role;
-use coffer_core::token::{NewToken, TokenDigest};
+use coffer_core::state::command::{Action, ClusterAction, NodeAction, ObjectKind, Refusal};
 use coffer_os::entropy;
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use zeroize::Zeroizing;
@@ -66,7 +66,7 @@ impl Manager {
         let id = TokenId::from_entropy(entropy::random());
         let digest = TokenDigest(secret.digest(cluster.id.as_str()));
         let new = NewToken { id, role, digest, ttl_secs, uses_max, returning };
-        self.act_for(asked, Action::CreateToken(new)).await?;
+        self.act_for(asked, Action::Cluster(ClusterAction::CreateToken(new))).await?;
         let root = RootDigest::of(&cluster.root_certificate);
         Ok((id, JoinToken { root, secret }.to_text()))
     }
@@ -85,7 +85,7 @@ impl Manager {
         let view = self.read().await?;
         let node = view.state.find_node(reference).map_err(CallError::from)?;
         let until_secs = self.now().secs().saturating_add(ttl_secs);
-        self.act_for(asked, Action::Reenroll(node.id, until_secs)).await?;
+        self.act_for(asked, Action::Node(NodeAction::Reenroll(node.id, until_secs))).await?;
         let token = match node.role {
             // What it had, it has on its disk: without that it is somebody new.
             Role::Manager => None,
@@ -106,7 +106,7 @@ impl Manager {
         reference: &str,
     ) -> Result<Changed, CallError> {
         let id = self.read().await?.state.find_node(reference)?.id;
-        self.act_for(context, Action::RequestRenewal(id)).await
+        self.act_for(context, Action::Node(NodeAction::RequestRenewal(id))).await
     }
 
     /// Ends the token that the reference names.
@@ -119,6 +119,6 @@ impl Manager {
         let found = view.state.tokens().find(reference);
         let found = found.map_err(|failed| Refusal::lookup(ObjectKind::Token, reference, failed));
         let id = found?.id;
-        self.change(asked, vec![id.object()], Action::RevokeToken(id)).await
+        self.change(asked, vec![id.object()], Action::Cluster(ClusterAction::RevokeToken(id))).await
     }
 }

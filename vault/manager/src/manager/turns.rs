@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::COST_MAX;
 use coffer_os::per_key::PerKey;
 use tokio::runtime::Handle;
@@ -49,10 +49,10 @@ impl Drop for Turn {
 #[cfg(test)]
 mod tests {
     use coffer_core::access::Caller;
-    use coffer_core::command::Actor;
+    use coffer_core::keys::seal::Plaintext;
     use coffer_core::name::SecretName;
-    use coffer_core::seal::Plaintext;
-    use coffer_core::versioned::Class;
+    use coffer_core::secret::Class;
+    use coffer_core::state::command::Actor;
     use futures_util::FutureExt as _;
 
     use super::*;
@@ -71,7 +71,7 @@ mod tests {
             let config = NewSecret {
                 name: SecretName::parse(name).unwrap(),
                 labels: coffer_core::labels::Labels::default(),
-                limit: coffer_core::versioned::VersionLimit::default(),
+                limit: coffer_core::secret::VersionLimit::default(),
                 is_template: false,
                 driver: None,
                 value: Plaintext::new(vec![0; 600_000]),

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use coffer_core::peer_set::MemberList;
-use coffer_core::recovery::next_epoch;
+use coffer_core::cluster::recovery::next_epoch;
+use coffer_core::keys::unlock::UnlockKey;
+use coffer_core::node::peer_set::MemberList;
 use coffer_core::time::Timestamp;
-use coffer_core::unlock::UnlockKey;
 use coffer_os::clock;
 use coffer_raft::{StartError, Store};
 use coffer_storage::folder::{Folder, RealFolder};

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use coffer_core::cluster::Cluster;
+use coffer_core::cluster::recovery::next_epoch;
 use coffer_core::id::NodeId;
+use coffer_core::keys::seal::{self, OpenError};
 use coffer_core::node::Role;
-use coffer_core::recovery::next_epoch;
-use coffer_core::seal::{self, OpenError};
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
 use coffer_raft::adopt;

@@ -1,6 +1,6 @@
 //! Scheduled backups, stored.
 
-use coffer_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::cluster::backups::{Asked, Backups, Failed, Made, Schedule, Step};
 use coffer_core::id::NodeId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;

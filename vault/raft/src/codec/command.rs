@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use coffer_core::access::Caller;
-use coffer_core::attribution::Note;
 use coffer_core::audit::Step as AuditStep;
-use coffer_core::command::{
-    Action, Actor, Command, CreateCluster, DestroyVersion, NewObject, NewVersion, RaiseLevel,
-    Resealed, SealedAt, TaskChange, TaskReport, UpdateObject, UseEpoch,
-};
+use coffer_core::audit::attribution::Note;
 use coffer_core::feature::{Level, needed_to_apply};
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
+use coffer_core::keys::seal::{Epoch, Kind, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::request::RequestId;
-use coffer_core::seal::{Epoch, Kind, Sealed};
+use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef};
+use coffer_core::state::command::{
+    Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction, NewObject,
+    NewVersion, NodeAction, RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction,
+    TaskChange, TaskReport, UpdateObject, UseEpoch,
+};
+use coffer_core::state::request::RequestId;
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef};
 use coffer_pki::client::Holder;
 use coffer_pki::rotation::Generation;
 use coffer_proto::stored;
@@ -112,71 +113,107 @@ fn caller_from(number: u32) -> Option<Caller> {
 
 fn action_to(action: &Action) -> Stored {
     match action {
-        Action::CreateCluster(first) => Stored::CreateCluster(stored::CreateCluster {
-            cluster: Some(cluster_to(&first.cluster)),
-            node: Some(node_to(&first.node)),
-        }),
-        Action::Create(class, objects) => Stored::Create(stored::CreateValues {
+        Action::Secret(action) => secret_action_to(action),
+        Action::Service(action) => service_action_to(action),
+        Action::Node(action) => node_action_to(action),
+        Action::Keys(action) => keys_action_to(action),
+        Action::Cluster(action) => cluster_action_to(action),
+        Action::Audit(step) => audit::step_to(step),
+        Action::Access(step) => Stored::Access(access::step_to(step)),
+    }
+}
+
+fn secret_action_to(action: &SecretAction) -> Stored {
+    match action {
+        SecretAction::Create(class, objects) => Stored::Create(stored::CreateValues {
             class: class_to(*class),
             values: objects.iter().map(new_object_to).collect(),
         }),
-        Action::Remove(class, id) => {
+        SecretAction::Remove(class, id) => {
             Stored::Remove(stored::OneValue { class: class_to(*class), id: id.to_string() })
         }
-        Action::Rotate(class, versions) => Stored::Rotate(stored::Rotate {
+        SecretAction::Rotate(class, versions) => Stored::Rotate(stored::Rotate {
             class: class_to(*class),
             versions: versions.iter().map(new_version_to).collect(),
         }),
-        Action::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
-        Action::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
-        Action::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
-        Action::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
-        Action::Update(class, update) => Stored::Update(update_to(*class, update)),
-        Action::CreateService(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
-        Action::UpdateService(update) => Stored::UpdateService(service::update_to(update)),
-        Action::RollbackService(id, seen) => service::rollback_to(*id, *seen),
-        Action::RemoveService(id) => Stored::RemoveService(id.to_string()),
-        Action::ChangeTasks(changes) => Stored::ChangeTasks(stored::ChangeTasks {
+        SecretAction::Activate(class, targets) => Stored::Activate(activate_to(*class, targets)),
+        SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
+        SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
+        SecretAction::DestroyVersion(class, one) => Stored::DestroyVersion(destroy_to(*class, one)),
+        SecretAction::Update(class, update) => Stored::Update(update_to(*class, update)),
+        SecretAction::Read(versions) => Stored::Read(versions_to(versions)),
+    }
+}
+
+fn service_action_to(action: &ServiceAction) -> Stored {
+    match action {
+        ServiceAction::Create(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
+        ServiceAction::Update(update) => Stored::UpdateService(service::update_to(update)),
+        ServiceAction::Rollback(id, seen) => service::rollback_to(*id, *seen),
+        ServiceAction::Remove(id) => Stored::RemoveService(id.to_string()),
+        ServiceAction::ChangeTasks(changes) => Stored::ChangeTasks(stored::ChangeTasks {
             changes: changes.iter().map(change_to).collect(),
         }),
-        Action::ReportTasks(node, reports) => Stored::ReportTasks(stored::ReportTasks {
+        ServiceAction::ReportTasks(node, reports) => Stored::ReportTasks(stored::ReportTasks {
             node: node.to_string(),
             reports: reports.iter().map(report_to).collect(),
         }),
-        Action::ReportVolumes(id, it) => Stored::ReportVolumes(delivery::volumes_to(*id, it)),
-        Action::WantEpochAfter(epoch) => Stored::WantEpochAfter(epoch.0),
-        Action::UseEpoch(next) => use_epoch_to(next),
-        Action::DropEpochsBefore(epoch) => Stored::DropEpochsBefore(epoch.0),
-        Action::Reseal(values) => {
+        ServiceAction::ReportVolumes(id, it) => {
+            Stored::ReportVolumes(delivery::volumes_to(*id, it))
+        }
+    }
+}
+
+fn node_action_to(action: &NodeAction) -> Stored {
+    match action {
+        NodeAction::Admit(node) => Stored::AdmitNode(node_to(node)),
+        NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
+        NodeAction::EndFormerKeys(id, pin) => Stored::EndFormerKeys(node::proven_to(*id, *pin)),
+        NodeAction::PlaceManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
+        NodeAction::Describe(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
+        NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
+        NodeAction::Reenroll(id, until_secs) => {
+            Stored::LetReturn(node::return_to(*id, *until_secs))
+        }
+        NodeAction::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
+        NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
+        NodeAction::Confirm(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
+        NodeAction::Remove(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
+        NodeAction::Report(reports) => Stored::ReportNodes(node::reports_to(reports)),
+    }
+}
+
+fn keys_action_to(action: &KeysAction) -> Stored {
+    match action {
+        KeysAction::WantEpochAfter(epoch) => Stored::WantEpochAfter(epoch.0),
+        KeysAction::UseEpoch(next) => use_epoch_to(next),
+        KeysAction::DropEpochsBefore(epoch) => Stored::DropEpochsBefore(epoch.0),
+        KeysAction::Reseal(values) => {
             Stored::Reseal(stored::Reseal { values: values.iter().map(resealed_to).collect() })
         }
-        Action::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
-        Action::AdmitNode(node) => Stored::AdmitNode(node_to(node)),
-        Action::RenewNode(id, issued, proven) => node::renewal_to(*id, issued, *proven),
-        Action::EndFormerKeys(id, pin) => Stored::EndFormerKeys(node::proven_to(*id, *pin)),
-        Action::PlaceManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
-        Action::DescribeNode(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
-        Action::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
-        Action::Reenroll(id, until_secs) => Stored::LetReturn(node::return_to(*id, *until_secs)),
-        Action::ChangeSeat(id, n, step) => Stored::ChangeSeat(seat::change_to(*id, *n, *step)),
-        Action::UpdateNode(update) => Stored::UpdateNode(node::update_to(update)),
-        Action::ConfirmNode(id, known) => Stored::ConfirmNode(node::confirmation_to(*id, known)),
-        Action::RemoveNode(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
-        Action::ForceNewCluster(id) => Stored::StandAlone(id.to_string()),
-        Action::ReportNodes(reports) => Stored::ReportNodes(node::reports_to(reports)),
-        Action::RotateToken(role, sealed) => Stored::RotateToken(node::token_to(*role, sealed)),
-        Action::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
-        Action::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
-        Action::Audit(step) => audit::step_to(step),
-        Action::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
-        Action::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
-        Action::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(unlock_key_to(key)),
-        Action::Configure(change) => Stored::Configure(super::settings::change_to(change)),
-        Action::Backup(step) => backup::step_to(step),
-        Action::Root(step) => Stored::Root(root::step_to(step)),
-        Action::Access(step) => Stored::Access(access::step_to(step)),
-        Action::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
-        Action::Read(versions) => Stored::Read(versions_to(versions)),
+        KeysAction::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
+        KeysAction::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
+        KeysAction::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(unlock_key_to(key)),
+    }
+}
+
+fn cluster_action_to(action: &ClusterAction) -> Stored {
+    match action {
+        ClusterAction::Create(first) => Stored::CreateCluster(stored::CreateCluster {
+            cluster: Some(cluster_to(&first.cluster)),
+            node: Some(node_to(&first.node)),
+        }),
+        ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
+        ClusterAction::ForceNewCluster(id) => Stored::StandAlone(id.to_string()),
+        ClusterAction::RotateToken(role, sealed) => {
+            Stored::RotateToken(node::token_to(*role, sealed))
+        }
+        ClusterAction::CreateToken(new) => Stored::CreateToken(token::new_to(new)),
+        ClusterAction::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
+        ClusterAction::Configure(change) => Stored::Configure(super::settings::change_to(change)),
+        ClusterAction::Backup(step) => backup::step_to(step),
+        ClusterAction::Root(step) => Stored::Root(root::step_to(step)),
+        ClusterAction::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
     }
 }
 
@@ -186,12 +223,12 @@ fn rollback_to(class: Class, ids: &[ObjectId]) -> stored::Rollback {
 
 fn rollback_from(rollback: stored::Rollback) -> Result<Action, CodecError> {
     let ids = all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
-    Ok(Action::Rollback(class_from(rollback.class)?, ids))
+    Ok(Action::Secret(SecretAction::Rollback(class_from(rollback.class)?, ids)))
 }
 
 fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
     let (node, report) = delivery::volumes_from(volumes)?;
-    Ok(Action::ReportVolumes(node, Box::new(report)))
+    Ok(Action::Service(ServiceAction::ReportVolumes(node, Box::new(report))))
 }
 
 fn destroy_to(class: Class, one: &DestroyVersion) -> stored::DestroyVersion {
@@ -212,7 +249,10 @@ fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
     let target = |one: stored::ActivateOne| {
         Ok((ObjectId::parse(&one.id)?, VersionRef::parse(&one.version)?))
     };
-    Ok(Action::Activate(class_from(activate.class)?, all(activate.targets, target)?))
+    Ok(Action::Secret(SecretAction::Activate(
+        class_from(activate.class)?,
+        all(activate.targets, target)?,
+    )))
 }
 
 fn use_epoch_to(next: &UseEpoch) -> Stored {
@@ -254,79 +294,122 @@ pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Comm
     })
 }
 
+#[expect(clippy::too_many_lines, reason = "one arm for each stored action")]
 fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
     Ok(match action {
-        Stored::CreateCluster(first) => Action::CreateCluster(Box::new(CreateCluster {
-            cluster: cluster_from(needed("cluster", first.cluster)?)?,
-            node: needed_node(first.node)?,
-        })),
-        Stored::Create(create) => {
-            Action::Create(class_from(create.class)?, all(create.values, new_object_from)?)
+        Stored::CreateCluster(first) => {
+            Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
+                cluster: cluster_from(needed("cluster", first.cluster)?)?,
+                node: needed_node(first.node)?,
+            })))
         }
-        Stored::Remove(one) => Action::Remove(class_from(one.class)?, ObjectId::parse(&one.id)?),
-        Stored::Rotate(rotate) => {
-            Action::Rotate(class_from(rotate.class)?, all(rotate.versions, new_version_from)?)
+        Stored::Create(create) => Action::Secret(SecretAction::Create(
+            class_from(create.class)?,
+            all(create.values, new_object_from)?,
+        )),
+        Stored::Remove(one) => {
+            Action::Secret(SecretAction::Remove(class_from(one.class)?, ObjectId::parse(&one.id)?))
         }
+        Stored::Rotate(rotate) => Action::Secret(SecretAction::Rotate(
+            class_from(rotate.class)?,
+            all(rotate.versions, new_version_from)?,
+        )),
         Stored::Activate(activate) => activate_from(activate)?,
         Stored::Rollback(rollback) => rollback_from(rollback)?,
-        Stored::EndCanary(end) => Action::EndCanary(delivery::decision_from(end)?),
+        Stored::EndCanary(end) => {
+            Action::Secret(SecretAction::EndCanary(delivery::decision_from(end)?))
+        }
         Stored::DestroyVersion(one) => destroy_from(one)?,
-        Stored::Update(update) => Action::Update(class_from(update.class)?, update_from(update)?),
+        Stored::Update(update) => {
+            Action::Secret(SecretAction::Update(class_from(update.class)?, update_from(update)?))
+        }
         Stored::CreateService(service) => service::create_from(service)?,
-        Stored::UpdateService(update) => Action::UpdateService(service::update_from(update)?),
+        Stored::UpdateService(update) => {
+            Action::Service(ServiceAction::Update(service::update_from(update)?))
+        }
         Stored::RollbackService(one) => service::rollback_from(one)?,
-        Stored::RemoveService(id) => Action::RemoveService(ServiceId::parse(&id)?),
-        Stored::ChangeTasks(changes) => Action::ChangeTasks(all(changes.changes, change_from)?),
+        Stored::RemoveService(id) => Action::Service(ServiceAction::Remove(ServiceId::parse(&id)?)),
+        Stored::ChangeTasks(changes) => {
+            Action::Service(ServiceAction::ChangeTasks(all(changes.changes, change_from)?))
+        }
         Stored::ReportTasks(reports) => {
             let node = NodeId::parse(&reports.node)?;
-            Action::ReportTasks(node, all(reports.reports, report_from)?)
+            Action::Service(ServiceAction::ReportTasks(node, all(reports.reports, report_from)?))
         }
         Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
-        Stored::WantEpochAfter(epoch) => Action::WantEpochAfter(Epoch(epoch)),
-        Stored::UseKey(key) => Action::UseEpoch(use_key_from(key)?),
-        Stored::DropEpochsBefore(epoch) => Action::DropEpochsBefore(Epoch(epoch)),
-        Stored::Reseal(reseal) => Action::Reseal(all(reseal.values, resealed_from)?),
+        Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
+        Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(use_key_from(key)?)),
+        Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),
+        Stored::Reseal(reseal) => {
+            Action::Keys(KeysAction::Reseal(all(reseal.values, resealed_from)?))
+        }
         Stored::RaiseLevel(raise) => {
             let level = level_from(raise.level, &raise.version, known)?;
-            Action::RaiseLevel(RaiseLevel { level, version: raise.version })
+            Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: raise.version }))
         }
-        Stored::AdmitNode(node) => Action::AdmitNode(Box::new(node_from(node)?)),
+        Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(node_from(node)?))),
         Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
         Stored::EndFormerKeys(proven) => node::proven_from(&proven)?,
         Stored::PlaceManager(place) => node::place_from(place)?,
         Stored::DescribeNode(said) => node::said_from(said)?,
-        Stored::RequestRenewal(id) => Action::RequestRenewal(NodeId::parse(&id)?),
-        Stored::LetReturn(one) => Action::Reenroll(NodeId::parse(&one.id)?, one.until_secs),
-        Stored::ChangeSeat(change) => seat::change_from(change)?,
-        Stored::UpdateNode(update) => Action::UpdateNode(node::update_from(update)?),
-        Stored::ConfirmNode(one) => node::confirmation_from(one)?,
-        Stored::RemoveNode(one) => Action::RemoveNode(NodeId::parse(&one.id)?, one.force),
-        Stored::StandAlone(id) => Action::ForceNewCluster(NodeId::parse(&id)?),
-        Stored::ReportNodes(reports) => Action::ReportNodes(all(reports.nodes, node::report_from)?),
-        Stored::RotateToken(rotate) => {
-            Action::RotateToken(role_from(rotate.role)?, sealed_from(rotate.sealed)?)
+        Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
+        Stored::LetReturn(one) => {
+            Action::Node(NodeAction::Reenroll(NodeId::parse(&one.id)?, one.until_secs))
         }
-        Stored::CreateToken(new) => Action::CreateToken(token::new_from(new)?),
-        Stored::RevokeToken(id) => Action::RevokeToken(TokenId::parse(&id)?),
-        Stored::SetAutolock(set) => Action::SetAutolock(autolock_from(set)?),
-        Stored::RotateUnlockKey(key) => Action::RotateUnlockKey(sealed_from(Some(key))?),
-        Stored::ActivateUnlockKey(key) => Action::ActivateUnlockKey(unlock_key_from(key)?),
-        Stored::Configure(change) => Action::Configure(super::settings::change_from(change)?),
+        Stored::ChangeSeat(change) => seat::change_from(change)?,
+        Stored::UpdateNode(update) => Action::Node(NodeAction::Update(node::update_from(update)?)),
+        Stored::ConfirmNode(one) => node::confirmation_from(one)?,
+        Stored::RemoveNode(one) => {
+            Action::Node(NodeAction::Remove(NodeId::parse(&one.id)?, one.force))
+        }
+        Stored::StandAlone(id) => {
+            Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
+        }
+        Stored::ReportNodes(reports) => {
+            Action::Node(NodeAction::Report(all(reports.nodes, node::report_from)?))
+        }
+        Stored::RotateToken(rotate) => Action::Cluster(ClusterAction::RotateToken(
+            role_from(rotate.role)?,
+            sealed_from(rotate.sealed)?,
+        )),
+        Stored::CreateToken(new) => {
+            Action::Cluster(ClusterAction::CreateToken(token::new_from(new)?))
+        }
+        Stored::RevokeToken(id) => {
+            Action::Cluster(ClusterAction::RevokeToken(TokenId::parse(&id)?))
+        }
+        Stored::SetAutolock(set) => Action::Keys(KeysAction::SetAutolock(autolock_from(set)?)),
+        Stored::RotateUnlockKey(key) => {
+            Action::Keys(KeysAction::RotateUnlockKey(sealed_from(Some(key))?))
+        }
+        Stored::ActivateUnlockKey(key) => {
+            Action::Keys(KeysAction::ActivateUnlockKey(unlock_key_from(key)?))
+        }
+        Stored::Configure(change) => {
+            Action::Cluster(ClusterAction::Configure(super::settings::change_from(change)?))
+        }
         Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
         Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
-        Stored::SetBackups(set) => Action::Backup(backup::set_from(set)?),
-        Stored::AskBackup(node) => Action::Backup(backup::ask_from(&node)?),
-        Stored::ReportBackup(report) => Action::Backup(backup::report_from(report)?),
-        Stored::Root(step) => Action::Root(root::step_from(step)?),
+        Stored::SetBackups(set) => Action::Cluster(ClusterAction::Backup(backup::set_from(set)?)),
+        Stored::AskBackup(node) => Action::Cluster(ClusterAction::Backup(backup::ask_from(&node)?)),
+        Stored::ReportBackup(report) => {
+            Action::Cluster(ClusterAction::Backup(backup::report_from(report)?))
+        }
+        Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::step_from(step)?)),
         Stored::Access(step) => Action::Access(access::step_from(step)?),
-        Stored::SetApiRoot(to) => Action::SetApiRoot(access::api_root_from(to.root)?, to.replaces),
-        Stored::Read(read) => Action::Read(versions_from(read)?),
+        Stored::SetApiRoot(to) => {
+            Action::Cluster(ClusterAction::SetApiRoot(access::api_root_from(to.root)?, to.replaces))
+        }
+        Stored::Read(read) => Action::Secret(SecretAction::Read(versions_from(read)?)),
     })
 }
 
 fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
     let (id, number, is_forced) = (ObjectId::parse(&one.id)?, one.number, one.force);
-    Ok(Action::DestroyVersion(class_from(one.class)?, DestroyVersion { id, number, is_forced }))
+    Ok(Action::Secret(SecretAction::DestroyVersion(
+        class_from(one.class)?,
+        DestroyVersion { id, number, is_forced },
+    )))
 }
 
 /// Every one of them, or the first that does not read.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use coffer_core::driver::{Driver, DriverName};
 use coffer_core::id::ObjectId;
+use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
-use coffer_core::seal::{Epoch, Sealed};
-use coffer_core::task::{Held, TaskState, TaskStatus};
+use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::secret::{Class, Meta};
+use coffer_core::service::task::{Held, TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, Meta};
 use coffer_proto::stored;
 use prost::bytes::Bytes;
 

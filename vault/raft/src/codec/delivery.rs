@@ -1,10 +1,12 @@
 //! Canaries, rollbacks, and the nodes' reports of containers and units.
 
-use coffer_core::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
-use coffer_core::command::RolledBack;
 use coffer_core::id::{NodeId, ObjectId};
+use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
+use coffer_core::service::volume::{
+    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+};
+use coffer_core::state::command::RolledBack;
 use coffer_core::time::Timestamp;
-use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 use coffer_proto::stored::canary_outcome::Result as StoredResult;
 use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};

@@ -1,13 +1,13 @@
 //! Nodes, and what happens to them.
 
-use coffer_core::command::{Action, Issued, ManagerPlace, NodeUpdate};
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
+use coffer_core::keys::seal::Sealed;
 use coffer_core::labels::Labels;
 use coffer_core::node::{
     Availability, Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, Role,
 };
-use coffer_core::seal::Sealed;
+use coffer_core::state::command::{Action, Issued, ManagerPlace, NodeAction, NodeUpdate};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
@@ -97,7 +97,7 @@ pub(super) fn confirmation_to(id: NodeId, known: &Confirmed) -> stored::ConfirmN
 
 pub(super) fn confirmation_from(one: stored::ConfirmNode) -> Result<Action, CodecError> {
     let known = confirmed_from(needed("what is confirmed", one.known)?)?;
-    Ok(Action::ConfirmNode(NodeId::parse(&one.id)?, known))
+    Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&one.id)?, known)))
 }
 
 pub(super) fn said_to(id: NodeId, said: &Described) -> stored::DescribeNode {
@@ -114,7 +114,7 @@ pub(super) fn said_from(said: stored::DescribeNode) -> Result<Action, CodecError
     let stored::DescribeNode { id, hostname, engine_version, level, machine } = said;
     let (level, machine) = (advertised(level), machine_from(machine)?);
     let said = Described { hostname, engine_version, level, machine };
-    Ok(Action::DescribeNode(NodeId::parse(&id)?, Box::new(said)))
+    Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(said))))
 }
 
 pub(super) fn node_to(node: &Node) -> stored::Node {
@@ -195,7 +195,7 @@ pub(super) fn renewal_from(renewal: stored::RenewNode) -> Result<Action, CodecEr
         issuer: root::generation_from(renewal.issuer),
     };
     let proven = (!renewal.proven.is_empty()).then(|| pin_from(&renewal.proven)).transpose()?;
-    Ok(Action::RenewNode(NodeId::parse(&renewal.id)?, issued, proven))
+    Ok(Action::Node(NodeAction::Renew(NodeId::parse(&renewal.id)?, issued, proven)))
 }
 
 pub(super) fn proven_to(id: NodeId, KeyPin(pin): KeyPin) -> stored::EndFormerKeys {
@@ -203,7 +203,7 @@ pub(super) fn proven_to(id: NodeId, KeyPin(pin): KeyPin) -> stored::EndFormerKey
 }
 
 pub(super) fn proven_from(proven: &stored::EndFormerKeys) -> Result<Action, CodecError> {
-    Ok(Action::EndFormerKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?))
+    Ok(Action::Node(NodeAction::EndFormerKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
 }
 
 pub(super) fn place_to(id: NodeId, place: &ManagerPlace) -> stored::PlaceManager {
@@ -221,7 +221,7 @@ pub(super) fn place_from(place: stored::PlaceManager) -> Result<Action, CodecErr
     let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
     let level = advertised(level);
     let place = ManagerPlace { addr, hostname, engine_version, level, machine };
-    Ok(Action::PlaceManager(NodeId::parse(&id)?, place))
+    Ok(Action::Node(NodeAction::PlaceManager(NodeId::parse(&id)?, place)))
 }
 
 pub(super) fn update_to(update: &NodeUpdate) -> stored::UpdateNode {

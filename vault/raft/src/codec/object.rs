@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use coffer_core::access::{Policy, SubjectName};
+use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
+use coffer_core::keys::seal::Epoch;
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::pending_actions::PendingActions;
-use coffer_core::request::RequestId;
-use coffer_core::seal::Epoch;
+use coffer_core::secret::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
 use coffer_core::service::Reserved;
+use coffer_core::service::task::{Claim, Task};
+use coffer_core::state::request::RequestId;
 use coffer_core::state::{Restoring, Revoked, State};
-use coffer_core::task::{Claim, Task};
 use coffer_core::time::Timestamp;
-use coffer_core::versioned::{Class, Move, Version, VersionLabel, VersionLimit, Versioned};
 use coffer_pki::issued::Record as IssuedRecord;
 use coffer_proto::stored::snapshot_record::Record;
 use coffer_proto::{bound, stored};

@@ -1,9 +1,9 @@
 //! Remembered answers: outcomes and refusals.
 
-use coffer_core::command::{HolderName, ObjectKind, Outcome, Refusal};
 use coffer_core::id::{NodeId, ObjectId, TokenId};
 use coffer_core::name::SecretName;
-use coffer_core::versioned::VersionRef;
+use coffer_core::secret::VersionRef;
+use coffer_core::state::command::{HolderName, ObjectKind, Outcome, Refusal};
 use coffer_proto::stored;
 use coffer_proto::stored::outcome::Outcome as Stored;
 use coffer_proto::stored::refusal::Refusal as StoredRefusal;

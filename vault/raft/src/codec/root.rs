@@ -1,9 +1,9 @@
 //! The root and its rotation, stored.
 
-use coffer_core::command::Refusal;
+use coffer_core::cluster::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
 use coffer_core::id::NodeId;
-use coffer_core::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
-use coffer_core::seal::Sealed;
+use coffer_core::keys::seal::Sealed;
+use coffer_core::state::command::Refusal;
 use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::stored;

@@ -1,9 +1,9 @@
 //! The managers' seats, and changes to them.
 
-use coffer_core::command::Action;
 use coffer_core::id::NodeId;
 use coffer_core::node::KeyPin;
-use coffer_core::seat::{Demotion, Seat, SeatChange};
+use coffer_core::node::seat::{Demotion, Seat, SeatChange};
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_proto::stored;
 use coffer_proto::stored::change_seat::Change;
 
@@ -78,7 +78,7 @@ pub(super) fn change_from(stored: stored::ChangeSeat) -> Result<Action, CodecErr
         Change::FinishDemotion(_) => SeatChange::FinishDemotion,
         Change::SeeRemoval(index) => SeatChange::SeeRemoval(index),
     };
-    Ok(Action::ChangeSeat(NodeId::parse(&stored.id)?, stored.raft_id, change))
+    Ok(Action::Node(NodeAction::ChangeSeat(NodeId::parse(&stored.id)?, stored.raft_id, change)))
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
             SeatChange::SeeRemoval(9),
         ] {
             let read = change_from(change_to(id, 7, change)).unwrap();
-            assert_eq!(read, Action::ChangeSeat(id, 7, change));
+            assert_eq!(read, Action::Node(NodeAction::ChangeSeat(id, 7, change)));
         }
         for demotion in [None, Some(Demotion::Requested), Some(Demotion::Started)] {
             let seat = Seat {

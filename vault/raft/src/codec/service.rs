@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use coffer_core::access::{Names, SubjectName};
-use coffer_core::command::{Action, NewTask, TaskChange, Turn, UpdateService};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::service::{Service, ServiceSpec};
+use coffer_core::state::command::{
+    Action, NewTask, ServiceAction, TaskChange, Turn, UpdateService,
+};
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 use coffer_service_spec::message::{
@@ -66,7 +68,7 @@ pub(super) fn create_to(id: ServiceId, spec: &ServiceSpec) -> stored::CreateServ
 
 pub(super) fn create_from(create: stored::CreateService) -> Result<Action, CodecError> {
     let spec = spec_from(needed("spec", create.spec)?)?;
-    Ok(Action::CreateService(ServiceId::parse(&create.id)?, Box::new(spec)))
+    Ok(Action::Service(ServiceAction::Create(ServiceId::parse(&create.id)?, Box::new(spec))))
 }
 
 pub(super) fn rollback_to(id: ServiceId, expected: Option<u64>) -> Stored {
@@ -74,7 +76,7 @@ pub(super) fn rollback_to(id: ServiceId, expected: Option<u64>) -> Stored {
 }
 
 pub(super) fn rollback_from(one: stored::RollbackService) -> Result<Action, CodecError> {
-    Ok(Action::RollbackService(ServiceId::parse(&one.id)?, one.expected))
+    Ok(Action::Service(ServiceAction::Rollback(ServiceId::parse(&one.id)?, one.expected)))
 }
 
 pub(super) fn update_to(update: &UpdateService) -> stored::UpdateService {

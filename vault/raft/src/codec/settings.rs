@@ -1,7 +1,7 @@
 //! The settings of the cluster, stored.
 
+use coffer_core::cluster::settings::{Settings, SettingsChange};
 use coffer_core::labels::Labels;
-use coffer_core::settings::{Settings, SettingsChange};
 use coffer_proto::stored;
 
 use super::CodecError;

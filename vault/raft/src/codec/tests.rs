@@ -14,31 +14,32 @@ mod workers;
 use std::collections::BTreeMap;
 
 use coffer_core::access::Caller;
-use coffer_core::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::cluster::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::cluster::join_token::{NewToken, Standing, TokenDigest};
+use coffer_core::cluster::pending_actions::PendingActions;
+use coffer_core::cluster::root::{NodeTrust, Roots};
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
-use coffer_core::command::{
-    Action, Actor, Command, CreateCluster, DestroyVersion, HolderName, Issued, NewObject, NewTask,
-    NewVersion, NodeUpdate, ObjectKind, Outcome, RaiseLevel, Refusal, Resealed, SealedAt,
-    TaskChange, TaskReport, UpdateObject, UseEpoch,
-};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId, TokenId};
+use coffer_core::keys::seal::{Epoch, Kind, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName};
+use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
-use coffer_core::pending_actions::PendingActions;
-use coffer_core::request::RequestId;
-use coffer_core::root::{NodeTrust, Roots};
-use coffer_core::seal::{Epoch, Kind, Sealed};
-use coffer_core::seat::Seat;
+use coffer_core::secret::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
+use coffer_core::service::task::{Held, Task, TaskState, TaskStatus};
 use coffer_core::service::{
     GivenFile, Grant, Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
+use coffer_core::state::command::{
+    Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, HolderName, Issued,
+    KeysAction, NewObject, NewTask, NewVersion, NodeAction, NodeUpdate, ObjectKind, Outcome,
+    RaiseLevel, Refusal, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange, TaskReport,
+    UpdateObject, UseEpoch,
+};
+use coffer_core::state::request::RequestId;
 use coffer_core::state::{Restoring, State};
-use coffer_core::task::{Held, Task, TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
-use coffer_core::token::{NewToken, Standing, TokenDigest};
-use coffer_core::versioned::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
 use coffer_pki::rotation::Generation;
 use coffer_testkit::assert_golden;
 
@@ -80,7 +81,7 @@ pub(crate) fn create_cluster() -> CreateCluster {
             pending_unlock_key: None,
             api_root: None,
             audit: coffer_core::audit::Heads::default(),
-            settings: coffer_core::settings::Settings::default(),
+            settings: coffer_core::cluster::settings::Settings::default(),
             backups: Backups::default(),
             roots: Roots::default(),
         },
@@ -190,20 +191,29 @@ fn actions() -> Vec<(&'static str, Action)> {
         TaskChange::Forget(task),
     ];
     vec![
-        ("create-cluster", Action::CreateCluster(Box::new(create_cluster()))),
-        ("create", Action::Create(Class::Secret, vec![secret])),
-        ("rotate", Action::Rotate(Class::Secret, vec![version])),
-        ("activate", Action::Activate(Class::Secret, vec![(id, VersionRef::Number(1))])),
-        ("rollback", Action::Rollback(Class::Secret, vec![id])),
-        ("update", Action::Update(Class::Secret, update)),
-        ("destroy-version", Action::DestroyVersion(Class::Config, destroy(id, false))),
-        ("remove", Action::Remove(Class::Config, id)),
-        ("use-epoch", Action::UseEpoch(Epoch(2).into())),
-        ("reseal", Action::Reseal(resealed)),
-        ("create-service", Action::CreateService(service, Box::new(spec()))),
-        ("remove-service", Action::RemoveService(service)),
-        ("change-tasks", Action::ChangeTasks(changes)),
-        ("report-tasks", Action::ReportTasks(node, vec![report])),
+        ("create-cluster", Action::Cluster(ClusterAction::Create(Box::new(create_cluster())))),
+        ("create", Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))),
+        ("rotate", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))),
+        (
+            "activate",
+            Action::Secret(SecretAction::Activate(
+                Class::Secret,
+                vec![(id, VersionRef::Number(1))],
+            )),
+        ),
+        ("rollback", Action::Secret(SecretAction::Rollback(Class::Secret, vec![id]))),
+        ("update", Action::Secret(SecretAction::Update(Class::Secret, update))),
+        (
+            "destroy-version",
+            Action::Secret(SecretAction::DestroyVersion(Class::Config, destroy(id, false))),
+        ),
+        ("remove", Action::Secret(SecretAction::Remove(Class::Config, id))),
+        ("use-epoch", Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))),
+        ("reseal", Action::Keys(KeysAction::Reseal(resealed))),
+        ("create-service", Action::Service(ServiceAction::Create(service, Box::new(spec())))),
+        ("remove-service", Action::Service(ServiceAction::Remove(service))),
+        ("change-tasks", Action::Service(ServiceAction::ChangeTasks(changes))),
+        ("report-tasks", Action::Service(ServiceAction::ReportTasks(node, vec![report]))),
     ]
 }
 
@@ -219,13 +229,25 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     let status = TaskStatus { state: TaskState::Running, ..status() };
     let holding = TaskReport { task, status, held: Some(held()), seen: 0 };
     vec![
-        ("raise-level", Action::RaiseLevel(raise)),
+        ("raise-level", Action::Cluster(ClusterAction::RaiseLevel(raise))),
         ("create-template", values::create()),
         ("create-secret-driver", values::create_by_driver()),
         ("rotate-canary", values::rotate()),
-        ("destroy-version-forced", Action::DestroyVersion(Class::Secret, destroy(id, true))),
-        ("report-tasks-held", Action::ReportTasks(node, vec![holding.clone()])),
-        ("report-tasks-seen", Action::ReportTasks(node, vec![TaskReport { seen: 7, ..holding }])),
+        (
+            "destroy-version-forced",
+            Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy(id, true))),
+        ),
+        (
+            "report-tasks-held",
+            Action::Service(ServiceAction::ReportTasks(node, vec![holding.clone()])),
+        ),
+        (
+            "report-tasks-seen",
+            Action::Service(ServiceAction::ReportTasks(
+                node,
+                vec![TaskReport { seen: 7, ..holding }],
+            )),
+        ),
     ]
 }
 
@@ -233,50 +255,72 @@ fn later_actions() -> Vec<(&'static str, Action)> {
 fn node_actions() -> Vec<(&'static str, Action)> {
     let node = NodeId::from_entropy([2; 17]);
     vec![
-        ("want-epoch-after", Action::WantEpochAfter(Epoch(1))),
-        ("use-key", Action::UseEpoch(use_key())),
-        ("drop-epochs-before", Action::DropEpochsBefore(Epoch(2))),
-        ("admit-node", Action::AdmitNode(Box::new(whole_node()))),
-        ("renew-node", Action::RenewNode(node, issued(), None)),
-        ("renew-node-proven", Action::RenewNode(node, issued(), Some(KeyPin([5; 32])))),
+        ("want-epoch-after", Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))),
+        ("use-key", Action::Keys(KeysAction::UseEpoch(use_key()))),
+        ("drop-epochs-before", Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))),
+        ("admit-node", Action::Node(NodeAction::Admit(Box::new(whole_node())))),
+        ("renew-node", Action::Node(NodeAction::Renew(node, issued(), None))),
+        (
+            "renew-node-proven",
+            Action::Node(NodeAction::Renew(node, issued(), Some(KeyPin([5; 32])))),
+        ),
         (
             "renew-engine",
-            Action::RenewNode(node, workers::issued_to_engine(), Some(KeyPin([5; 32]))),
+            Action::Node(NodeAction::Renew(
+                node,
+                workers::issued_to_engine(),
+                Some(KeyPin([5; 32])),
+            )),
         ),
-        ("admit-engine", Action::AdmitNode(Box::new(workers::engine()))),
-        ("describe-node", Action::DescribeNode(node, Box::new(workers::described()))),
+        ("admit-engine", Action::Node(NodeAction::Admit(Box::new(workers::engine())))),
+        ("describe-node", Action::Node(NodeAction::Describe(node, Box::new(workers::described())))),
         (
             "describe-node-silent",
-            Action::DescribeNode(node, Box::new(workers::described_without_engine())),
+            Action::Node(NodeAction::Describe(node, Box::new(workers::described_without_engine()))),
         ),
-        ("admit-node-token", Action::AdmitNode(Box::new(node_by_token()))),
-        ("create-token", Action::CreateToken(new_token())),
-        ("create-token-bound", Action::CreateToken(bound_token())),
-        ("revoke-token", Action::RevokeToken(token_id())),
-        ("end-former-keys", Action::EndFormerKeys(node, KeyPin([5; 32]))),
-        ("request-renewal", Action::RequestRenewal(node)),
-        ("let-return", Action::Reenroll(node, 1_900_000_000)),
-        ("place-manager", Action::PlaceManager(node, workers::place())),
-        ("place-manager-machine", Action::PlaceManager(node, workers::place_of_machine())),
-        ("update-node", Action::UpdateNode(node_update())),
-        ("confirm-node", Action::ConfirmNode(node, workers::confirmed())),
-        ("admit-node-confirmed", Action::AdmitNode(Box::new(workers::confirmed_node()))),
-        ("remove-node", Action::RemoveNode(node, true)),
-        ("stand-alone", Action::ForceNewCluster(node)),
-        ("report-nodes", Action::ReportNodes(vec![(node, NodeStatus::Down)])),
-        ("rotate-token", Action::RotateToken(Role::Manager, sealed(11))),
-        ("autolock-on", Action::SetAutolock(Some(sealed(12)))),
-        ("autolock-off", Action::SetAutolock(None)),
-        ("rotate-unlock-key", Action::RotateUnlockKey(sealed(13))),
+        ("admit-node-token", Action::Node(NodeAction::Admit(Box::new(node_by_token())))),
+        ("create-token", Action::Cluster(ClusterAction::CreateToken(new_token()))),
+        ("create-token-bound", Action::Cluster(ClusterAction::CreateToken(bound_token()))),
+        ("revoke-token", Action::Cluster(ClusterAction::RevokeToken(token_id()))),
+        ("end-former-keys", Action::Node(NodeAction::EndFormerKeys(node, KeyPin([5; 32])))),
+        ("request-renewal", Action::Node(NodeAction::RequestRenewal(node))),
+        ("let-return", Action::Node(NodeAction::Reenroll(node, 1_900_000_000))),
+        ("place-manager", Action::Node(NodeAction::PlaceManager(node, workers::place()))),
+        (
+            "place-manager-machine",
+            Action::Node(NodeAction::PlaceManager(node, workers::place_of_machine())),
+        ),
+        ("update-node", Action::Node(NodeAction::Update(node_update()))),
+        ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed()))),
+        (
+            "admit-node-confirmed",
+            Action::Node(NodeAction::Admit(Box::new(workers::confirmed_node()))),
+        ),
+        ("remove-node", Action::Node(NodeAction::Remove(node, true))),
+        ("stand-alone", Action::Cluster(ClusterAction::ForceNewCluster(node))),
+        ("report-nodes", Action::Node(NodeAction::Report(vec![(node, NodeStatus::Down)]))),
+        ("rotate-token", Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed(11)))),
+        ("autolock-on", Action::Keys(KeysAction::SetAutolock(Some(sealed(12))))),
+        ("autolock-off", Action::Keys(KeysAction::SetAutolock(None))),
+        ("rotate-unlock-key", Action::Keys(KeysAction::RotateUnlockKey(sealed(13)))),
         (
             "activate-unlock-key",
-            Action::ActivateUnlockKey(VersionedUnlockKey { version: 2, key: sealed(13) }),
+            Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey {
+                version: 2,
+                key: sealed(13),
+            })),
         ),
-        ("backups-on", Action::Backup(Step::Set(Some(schedule())))),
-        ("backups-off", Action::Backup(Step::Set(None))),
-        ("ask-backup", Action::Backup(Step::Ask(node))),
-        ("backup-made", Action::Backup(Step::Report(asked(), Ok((7, 900))))),
-        ("backup-failed", Action::Backup(Step::Report(asked(), Err("no room".into())))),
+        ("backups-on", Action::Cluster(ClusterAction::Backup(Step::Set(Some(schedule()))))),
+        ("backups-off", Action::Cluster(ClusterAction::Backup(Step::Set(None)))),
+        ("ask-backup", Action::Cluster(ClusterAction::Backup(Step::Ask(node)))),
+        (
+            "backup-made",
+            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Ok((7, 900))))),
+        ),
+        (
+            "backup-failed",
+            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Err("no room".into())))),
+        ),
     ]
 }
 
@@ -382,19 +426,24 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 #[test]
 fn a_command_of_a_newer_level_stops_and_says_what_is_needed() {
     let (known, next) = (Level::known(), next_level());
-    let bytes = newer(next.0, Action::UseEpoch(Epoch(2).into()));
+    let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let said = decode_payload(&bytes[..]).unwrap_err().to_string();
     let told = [format!("feature level {next};"), format!("knows {known}")];
     assert!(told.iter().all(|text| said.contains(text)), "{said}");
     let next = decode_payload_up_to(next, &bytes[..]).unwrap();
-    assert_eq!(next, payload(Action::UseEpoch(Epoch(2).into())), "a program that knows it goes on");
-    decode_payload(&newer(1, Action::UseEpoch(Epoch(2).into()))[..]).unwrap();
+    assert_eq!(
+        next,
+        payload(Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))),
+        "a program that knows it goes on"
+    );
+    decode_payload(&newer(1, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())))[..]).unwrap();
 }
 
 #[test]
 fn a_step_up_that_a_program_cannot_follow_stops_it_and_names_the_version() {
     let level = next_level();
-    let raise = Action::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() });
+    let raise =
+        Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() }));
     let bytes = encode_payload(&payload(raise.clone()));
     let said = decode_payload(&bytes[..]).unwrap_err().to_string();
     assert!(said.contains(&format!("feature level {} of cofferd 0.9.0", next_level())), "{said}");
@@ -435,7 +484,7 @@ fn bytes_out_of_range_are_refused_and_never_a_panic() {
 fn state() -> State {
     let mut state = State::default();
     for (index, (_, action)) in (1..).zip(actions()) {
-        let removal = matches!(action, Action::RemoveService(_));
+        let removal = matches!(action, Action::Service(ServiceAction::Remove(_)));
         if !removal {
             let request = Some(RequestId([u8::try_from(index).unwrap(); 16]));
             let at = Timestamp::from_nanos(index);
@@ -483,7 +532,7 @@ fn a_task_comes_back_with_what_it_holds_and_an_older_record_holds_nothing() {
     let create =
         TaskChange::Create(NewTask { id, service, slot: 2, node, attempt: 0, beside: vec![] });
     let at = Timestamp::from_nanos(99);
-    let action = Action::ChangeTasks(vec![create]);
+    let action = Action::Service(ServiceAction::ChangeTasks(vec![create]));
     state.apply(99, Command { at, request: None, actor: None, action });
     let object = ObjectId::from_entropy([4; 17]);
     let holders: Vec<_> = state.holders(object).collect();

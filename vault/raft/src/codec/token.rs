@@ -1,8 +1,8 @@
 //! Join tokens beside the standing ones, stored.
 
+use coffer_core::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::time::Timestamp;
-use coffer_core::token::{NewToken, Standing, Token, TokenDigest};
 use coffer_proto::stored;
 
 use super::CodecError;

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coffer_core::command::{Command, Outcome};
 use coffer_core::limits::{FORWARD_MS_MAX, PEER_MESSAGE_BYTES_MAX, SNAPSHOT_PIECE_BYTES};
+use coffer_core::state::command::{Command, Outcome};
 use coffer_os::simulation;
 use coffer_proto::v1;
 use coffer_proto::v1::raft_client::RaftClient;

@@ -1,6 +1,6 @@
 //! Raft's messages: openraft's to protobuf and back. What is read is checked.
 
-use coffer_core::seal::{Epoch, KEY_BYTES};
+use coffer_core::keys::seal::{Epoch, KEY_BYTES};
 use coffer_proto::{stored, v1};
 use coffer_storage::keyring::Carried;
 use coffer_storage::log::Position;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::service::volume::OnRotation;
 use coffer_core::service::{Port, Protocol, Signal, Word};
-use coffer_core::volume::OnRotation;
 use coffer_http::unix::{JSON, Local, LocalError, next, quoted};
 use hyper::Method;
 use serde_json::{Value, json};

@@ -54,7 +54,7 @@ async fn daemon() -> (TestFolder, Arc<Daemon>) {
         serve_nodes: crate::api::serve_nodes,
     };
     let daemon = Daemon::start(config, Delivery::in_memory()).await.unwrap();
-    let settings = coffer_core::settings::SettingsChange::default();
+    let settings = coffer_core::cluster::settings::SettingsChange::default();
     daemon.init(crate::node::port::Addresses::default(), false, settings).await.map(drop).unwrap();
     (folder, daemon)
 }

@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coffer_agent::image_credentials;
-use coffer_core::assignment::{Assignment, Assignments, ValueKey, values};
-use coffer_core::command::{Action, TaskReport};
 use coffer_core::id::{NodeId, ObjectId, TaskId};
 use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, HELD_REPORTED_MAX, TASK_CHANGES_MAX, TASK_ERROR_BYTES_MAX,
 };
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::{Assignment, Assignments, ValueKey, values};
+use coffer_core::service::task::{ContainerStatus, Held, TaskState, TaskStatus};
 use coffer_core::state::State;
-use coffer_core::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_core::template;
-use coffer_core::versioned::Class;
 use coffer_manager::Manager;
 use coffer_manager::client::wire::{port_from, time_of};
 use coffer_manager::node_sessions::Assigned;
@@ -195,7 +195,10 @@ impl Told {
                 let (state, at) = (TaskState::Rejected, clock::now());
                 let status = TaskStatus { state, at, error, exit_code: None, container: None };
                 let report = TaskReport { task: id, status, held: None, seen: 0 };
-                manager.act(Action::ReportTasks(node, vec![report])).await.map_err(|_| Gone)?;
+                manager
+                    .act(Action::Service(ServiceAction::ReportTasks(node, vec![report])))
+                    .await
+                    .map_err(|_| Gone)?;
                 return Ok(None);
             }
         };

@@ -4,12 +4,12 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use coffer_core::command::Action;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
 use coffer_core::node::{Availability, Described, Machine, Role};
+use coffer_core::state::command::{Action, ServiceAction};
 use coffer_core::time::Timestamp;
 use coffer_manager::node_sessions::{Begun, SessionError, Told};
 use coffer_os::entropy;
@@ -197,7 +197,7 @@ impl Dispatcher for Daemon {
         if !reports.is_empty() {
             let may = manager.sessions().may_write(id, session).await;
             may.map_err(|error| of_session(&error))?;
-            manager.act(Action::ReportTasks(id, reports)).await?;
+            manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
     }

@@ -3,10 +3,10 @@
 mod container;
 pub(super) mod templates;
 
-use coffer_core::assignment::Assignment;
 use coffer_core::id::{NodeId, TaskId};
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::Assignment;
 use coffer_core::service::{Grant, Health, TaskSpec};
-use coffer_core::versioned::Class;
 use coffer_manager::client::wire::time_of;
 use coffer_proto::swarmkit;
 
@@ -78,8 +78,11 @@ fn describe(
 }
 
 fn reference(grant: &Grant, version: u32) -> swarmkit::ValueReference {
-    let key =
-        coffer_core::assignment::ValueKey { class: grant.class, object: grant.object, version };
+    let key = coffer_core::service::assignment::ValueKey {
+        class: grant.class,
+        object: grant.object,
+        version,
+    };
     let owner = |id: Option<u32>| id.unwrap_or(0).to_string();
     let file = swarmkit::FileTarget {
         name: grant.target.as_str().to_owned(),

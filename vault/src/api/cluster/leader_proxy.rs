@@ -8,10 +8,10 @@ use std::sync::Weak;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use coffer_core::addresses::Route;
 use coffer_core::limits::{
     DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
 };
+use coffer_core::node::addresses::Route;
 use coffer_os::simulation::Wire;
 use coffer_tls::Tls;
 use tokio::io::{

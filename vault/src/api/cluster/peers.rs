@@ -1,13 +1,13 @@
 //! `Managers`: what a manager gives to another manager besides Raft, and asking for it.
 
-use coffer_core::command::{Action, ManagerPlace};
 use coffer_core::feature::Level;
 use coffer_core::id::ServiceId;
 use coffer_core::limits::HOST_BYTES_MAX;
-use coffer_core::manager_list::ListedManager;
+use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::node::manager_list::ListedManager;
+use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{KeyPin, Node, is_one_word};
-use coffer_core::places::LimitKey;
-use coffer_core::seat::SeatChange;
+use coffer_core::state::command::{Action, ManagerPlace, NodeAction};
 use coffer_manager::Manager;
 use coffer_manager::client::peers::{listed_to, members_to};
 use coffer_os::clock;
@@ -35,10 +35,10 @@ impl Managers for Daemon {
         let raft_id = require_admissible(&manager, &view, node, &place).await?;
         let key = parse_pin(&request.get_ref().peer_key)?;
         if !place.is_known_of(node) {
-            manager.act(Action::PlaceManager(node.id, place)).await?;
+            manager.act(Action::Node(NodeAction::PlaceManager(node.id, place))).await?;
         }
         let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
-        manager.act(Action::ChangeSeat(node.id, raft_id, admit)).await?;
+        manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
         // In this order, so that a node whose demotion has finished gets no key made after it.
         let keys = manager.keys().carried();
         let view = manager.read().await?;

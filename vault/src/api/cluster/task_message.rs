@@ -1,7 +1,7 @@
 //! A task on its way to its node, in the words that Coffer's own nodes and Docker Engines share.
 
-use coffer_core::assignment::{Assignment, Facts, ValueKey};
 use coffer_core::id::TaskId;
+use coffer_core::service::assignment::{Assignment, Facts, ValueKey};
 use coffer_proto::swarmkit;
 use coffer_service_spec::message::task_bytes;
 

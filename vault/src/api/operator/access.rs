@@ -1,11 +1,11 @@
 //! `Access`: who there is, what they may do, and their logins.
 
 use coffer_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
-use coffer_core::command::{Action, Actor};
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
 use coffer_core::state::State;
-use coffer_core::table::Table;
+use coffer_core::state::command::{Action, Actor};
+use coffer_core::state::table::Table;
 use coffer_core::token_bucket::Rate;
 use coffer_manager::RequestContext;
 use coffer_os::{clock, entropy};

@@ -5,11 +5,11 @@ use std::io::{self, BufWriter, Read, Write};
 use std::pin::Pin;
 use std::time::Duration;
 
-use coffer_core::backups::{ScheduleChange, Step};
-use coffer_core::command::Action;
+use coffer_core::cluster::backups::{ScheduleChange, Step};
 use coffer_core::limits::{
     BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
 };
+use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::recovery::backup::{self, Header, Key, Lock};
 use coffer_proto::v1;
 use coffer_proto::v1::backup_server::Backup;
@@ -135,7 +135,10 @@ impl Backup for Daemon {
         if dry_run {
             return would_change(&manager, &context, Some("schedule backups")).await;
         }
-        let index = manager.act_for(context, Action::Backup(Step::Set(schedule))).await?.index;
+        let index = manager
+            .act_for(context, Action::Cluster(ClusterAction::Backup(Step::Set(schedule))))
+            .await?
+            .index;
         Ok(Response::new(v1::ScheduleBackupsResponse { index }))
     }
 }

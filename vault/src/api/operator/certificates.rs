@@ -1,6 +1,6 @@
 //! `Certificates`: what the root signed, and what of it was taken back.
 
-use coffer_core::certificate_log::CertificateLog;
+use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 use coffer_core::state::Issued;
 use coffer_manager::{CrlRefused, Manager};

@@ -1,7 +1,7 @@
 //! `Events`: what happens to objects, as it happens.
 
 use coffer_core::access::{Kind, Verb};
-use coffer_core::event::{Change, Event, EventAction};
+use coffer_core::state::event::{Change, Event, EventAction};
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_proto::v1;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::access::{Kind, Rights, Verb};
-use coffer_core::canary::CanaryResult;
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
+use coffer_core::secret::canary::CanaryResult;
+use coffer_core::secret::{Class, Versioned};
 use coffer_core::service::Service;
+use coffer_core::service::task::Held;
+use coffer_core::service::volume::HolderKind;
 use coffer_core::state::{Holding, Lag, State};
-use coffer_core::task::Held;
-use coffer_core::versioned::{Class, Versioned};
-use coffer_core::volume::HolderKind;
 use coffer_proto::v1;
 
 use crate::api::convert::{HIDDEN, nanos};

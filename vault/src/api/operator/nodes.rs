@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use coffer_core::command::Action;
 use coffer_core::labels::Labels;
 use coffer_core::node::{Availability, Confirmed, Node, Role, is_one_word};
+use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Reenrolled;
 use coffer_proto::v1;
 use coffer_proto::v1::nodes_server::Nodes;
@@ -96,7 +96,8 @@ impl Nodes for Daemon {
         }
         let (manager, view) = self.view().await?;
         let id = find(&view, &reference)?.id;
-        let index = manager.act_for(context, Action::ConfirmNode(id, known)).await?.index;
+        let index =
+            manager.act_for(context, Action::Node(NodeAction::Confirm(id, known))).await?.index;
         Ok(Response::new(v1::ChangeResponse { index }))
     }
 

@@ -1,9 +1,9 @@
 //! `Policy`: access as a file. The core reads the file and makes the plan.
 
 use coffer_core::access::{Names, PolicyFile, Step};
-use coffer_core::command::Action;
 use coffer_core::id::ObjectId;
 use coffer_core::limits::SUBJECT_BINDINGS_MAX;
+use coffer_core::state::command::Action;
 use coffer_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;

@@ -3,10 +3,10 @@
 use coffer_core::access::{
     AccessRequest, Decision, Names, RequestStep, Rights, Role, Step, Verdict, Wanted,
 };
-use coffer_core::attribution::Note;
-use coffer_core::command::Action;
+use coffer_core::audit::attribution::Note;
 use coffer_core::id::ObjectId;
 use coffer_core::state::State;
+use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;

@@ -2,9 +2,9 @@
 
 use coffer_core::access::Kind;
 use coffer_core::cluster::Cluster;
+use coffer_core::cluster::root::Change;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
-use coffer_core::root::Change;
 use coffer_core::state::State;
 use coffer_manager::{Brought, BroughtError, Manager, RootError, RootWanted, parse_external_cas};
 use coffer_pki::rotation::{Manner, Outlook, Phase};

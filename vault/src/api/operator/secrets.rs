@@ -2,16 +2,16 @@
 //! Functions named after secrets work on configs, too: `class` says which.
 
 use coffer_core::access::{Need, Rights, Verb};
-use coffer_core::command::{RolledBack, UpdateObject};
-use coffer_core::driver::{Driver, DriverName};
-use coffer_core::filter::Filters;
+use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::{Named, SecretName};
-use coffer_core::seal::Plaintext;
+use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::secret::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_core::state::State;
+use coffer_core::state::command::{RolledBack, UpdateObject};
+use coffer_core::state::filter::Filters;
 use coffer_core::template;
-use coffer_core::versioned::{Class, VersionLabel, VersionLimit, VersionRef, Versioned};
 use coffer_manager::controllers::secret_drivers;
 use coffer_manager::{Changed, Guess, NewSecret, NextVersion, ReadValue, Readers, RequestContext};
 use coffer_proto::v1;

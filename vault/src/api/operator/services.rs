@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Need, Rights, Verb};
+use coffer_core::service::task::Task;
 use coffer_core::state::State;
-use coffer_core::task::Task;
 use coffer_manager::{CallError, Changed};
 use coffer_proto::v1::services_server::Services;
 use coffer_proto::v1::{

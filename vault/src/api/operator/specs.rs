@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::schedule::{JobProgress, obstacle, wanted_tasks};
+use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use coffer_core::state::State;
-use coffer_core::task::TaskState;
 use coffer_proto::{spec, v1};
 use coffer_service_spec::message;
 

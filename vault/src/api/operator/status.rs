@@ -3,9 +3,9 @@
 
 use coffer_agent::worker::Worker;
 use coffer_core::access::{Kind, Verb};
-use coffer_core::backups::Backups;
-use coffer_core::clocks::Difference;
 use coffer_core::cluster::Cluster;
+use coffer_core::cluster::backups::Backups;
+use coffer_core::cluster::clocks::Difference;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;

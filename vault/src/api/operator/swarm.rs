@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use coffer_agent::volumes::Volumes;
 use coffer_core::access::{Kind, Need, Verb};
-use coffer_core::command::Action;
+use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::Role;
-use coffer_core::settings::SettingsChange;
+use coffer_core::state::command::{Action, ClusterAction};
 use coffer_manager::{Locked, Manager, UnlockKeys};
 use coffer_proto::v1::swarm_server::Swarm;
 use coffer_proto::v1::{
@@ -252,7 +252,9 @@ impl Swarm for Daemon {
         }
         // Whoever may change these may change autolock.
         if !settings.is_empty() {
-            manager.act_for(context.clone(), Action::Configure(settings)).await?;
+            manager
+                .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
+                .await?;
         }
         let locked = match autolock {
             Some(is_on) => manager.set_autolock(context, is_on).await,

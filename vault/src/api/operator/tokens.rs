@@ -1,8 +1,8 @@
 //! `Tokens`: join tokens beside the two standing ones.
 
+use coffer_core::cluster::join_token::{Standing, Token};
 use coffer_core::node::Role;
 use coffer_core::time::Timestamp;
-use coffer_core::token::{Standing, Token};
 use coffer_manager::{TokenRefused, TokenWanted};
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;

@@ -6,8 +6,8 @@ use coffer_core::access::{
     IdentityChange, Issuer, IssuerKind, JwtLogin, Login, Network, OidcClient, Policy, Step, Token,
     TokenDigest,
 };
-use coffer_core::command::Action;
 use coffer_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
+use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;

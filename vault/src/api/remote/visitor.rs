@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::Rights;
-use coffer_core::places::LimitKey;
+use coffer_core::node::connection_slots::LimitKey;
 use coffer_os::error_chain::chain;
 use coffer_pki::client::ClientCertificate;
 use coffer_pki::public::KeyDigest;

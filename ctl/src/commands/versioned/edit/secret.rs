@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
 
 use super::{Draft, EditError, MEMORY, run_editor, store};
 use crate::client::Client;

@@ -3,6 +3,7 @@
 use super::rolling::{renamed, replicated};
 use super::*;
 use crate::service::{Progress, RestartCondition, RestartPolicy, UpdateRules};
+use crate::state::command::ServiceAction;
 
 #[test]
 fn an_update_that_overtakes_another_leaves_no_gap_and_waits_for_nobody() {
@@ -36,7 +37,10 @@ fn two_leaders_fill_no_slot_twice() {
         for (number, node) in [(1, 0), (2, other)] {
             let (id, service, node) = (task_id(number), Bench::service(), node_id(node));
             let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
-            bench.apply(0, Action::ChangeTasks(vec![TaskChange::Create(new)]));
+            bench.apply(
+                0,
+                Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])),
+            );
         }
         assert_eq!(bench.state.tasks().len(), expected, "{is_global} {other}");
     }
@@ -59,7 +63,7 @@ fn a_task_goes_where_those_of_other_services_are_few() {
     let mut bench = Bench::with(2, replicated(1));
     bench.calm(0);
     let other = ServiceId::from_entropy([8; 17]);
-    bench.apply(1, Action::CreateService(other, Box::new(spec("api"))));
+    bench.apply(1, Action::Service(ServiceAction::Create(other, Box::new(spec("api")))));
     bench.calm(1);
     assert_eq!(bench.spread(2), [1, 1]);
 }
@@ -129,8 +133,11 @@ fn a_task_that_is_made_by_the_entry_that_begins_a_replacement_is_not_watched_for
         bench.report(1, gone, TaskState::Failed);
         let (id, service, node) = (task_id(99), Bench::service(), node_id(0));
         let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
-        let begin = TaskChange::Turn(service, 0, crate::command::Turn::Begin);
-        bench.apply(1, Action::ChangeTasks(vec![begin, TaskChange::Create(new)]));
+        let begin = TaskChange::Turn(service, 0, crate::state::command::Turn::Begin);
+        bench.apply(
+            1,
+            Action::Service(ServiceAction::ChangeTasks(vec![begin, TaskChange::Create(new)])),
+        );
         bench.report(4 * SECOND, id, state);
         let then = if state == TaskState::Failed { 4 } else { 6 };
         bench.settle(then * SECOND);

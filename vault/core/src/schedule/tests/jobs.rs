@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::service::{RestartCondition, RestartPolicy, SpecError, UpdateRules};
+use crate::state::command::NodeAction;
 
 const LATER: u64 = 1_000 * SECOND;
 
@@ -123,7 +124,7 @@ fn a_job_that_is_over_waits_for_no_node() {
     let set = |bench: &mut Bench, availability| {
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
-        bench.apply(0, Action::UpdateNode(update));
+        bench.apply(0, Action::Node(NodeAction::Update(update)));
     };
     for waits in [true, false] {
         set(&mut bench, Availability::Active);

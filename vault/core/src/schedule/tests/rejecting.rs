@@ -2,6 +2,7 @@
 
 use super::rolling::placed;
 use super::*;
+use crate::state::command::{NodeAction, ServiceAction};
 
 const NODES: u8 = 3;
 
@@ -20,7 +21,7 @@ impl Bench {
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
         let (level, machine) = (Level::known(), Some(machine));
         let place = ManagerPlace { addr, hostname, engine_version, level, machine };
-        self.apply(0, Action::PlaceManager(id, place));
+        self.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     }
 
     /// The node that a task of the service was given to last, by its number.
@@ -101,7 +102,7 @@ fn a_node_that_rejected_several_containers_in_a_row_is_avoided_for_a_while() {
         let now = (12 + waits_secs) * SECOND;
         for (id, spec) in [(7, busy), (8, next)] {
             let id = ServiceId::from_entropy([id; 17]);
-            bench.apply(now, Action::CreateService(id, Box::new(spec)));
+            bench.apply(now, Action::Service(ServiceAction::Create(id, Box::new(spec))));
             bench.settle(now);
         }
         let next = bench.state.tasks().of_service(ServiceId::from_entropy([8; 17])).next().unwrap();
@@ -130,7 +131,7 @@ fn a_node_whose_engine_does_not_answer_keeps_its_containers_and_gets_no_others()
     // Commands need no engine.
     let id = ServiceId::from_entropy([8; 17]);
     let command = ServiceSpec { replicas: 2, ..spec("command") };
-    bench.apply(5 * SECOND, Action::CreateService(id, Box::new(command)));
+    bench.apply(5 * SECOND, Action::Service(ServiceAction::Create(id, Box::new(command))));
     bench.calm(5 * SECOND);
     assert_eq!(bench.spread(2), [2, 4]);
     bench.engine(0, None);

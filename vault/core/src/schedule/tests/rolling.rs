@@ -1,13 +1,15 @@
 //! Tasks over several nodes: where they go, and how they are replaced.
 
 use super::*;
-use crate::command::{DestroyVersion, NodeUpdate, UpdateService};
 use crate::id::ObjectId;
 use crate::node::{Engine, Role};
+use crate::secret::Class;
+use crate::service::task::Held;
 use crate::service::tests::{grant, with};
 use crate::service::{FailureAction, Placement, Progress, UpdateRules};
-use crate::task::Held;
-use crate::versioned::Class;
+use crate::state::command::{
+    DestroyVersion, NodeAction, NodeUpdate, SecretAction, ServiceAction, UpdateService,
+};
 
 /// Nodes do what they are told.
 impl Bench {
@@ -45,25 +47,25 @@ impl Bench {
         let spec = self.state.services().get(id.object()).unwrap().spec.clone();
         let spec = Box::new(change(spec));
         let update = UpdateService { id, expected: None, spec };
-        assert_eq!(self.apply(ns, Action::UpdateService(update)), Outcome::Done);
+        assert_eq!(self.apply(ns, Action::Service(ServiceAction::Update(update))), Outcome::Done);
     }
 
     pub(super) fn node(&mut self, n: u8, availability: Availability) {
         let id = node_id(n);
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
-        self.apply(0, Action::UpdateNode(update));
+        self.apply(0, Action::Node(NodeAction::Update(update)));
     }
 
     fn label(&mut self, n: u8, key: &str, value: &str) {
         let labels = Some(Labels::parse([(key.to_owned(), value.to_owned())].into()).unwrap());
         let (id, expected) = (node_id(n), None);
         let update = NodeUpdate { id, expected, role: None, availability: None, labels };
-        self.apply(0, Action::UpdateNode(update));
+        self.apply(0, Action::Node(NodeAction::Update(update)));
     }
 
     pub(super) fn hears(&mut self, ns: u64, n: u8, status: NodeStatus) {
-        self.apply(ns, Action::ReportNodes(vec![(node_id(n), status)]));
+        self.apply(ns, Action::Node(NodeAction::Report(vec![(node_id(n), status)])));
     }
 
     /// How many tasks run on each of the nodes.
@@ -341,10 +343,10 @@ fn a_rollback_by_hand_goes_back_and_forth_and_touches_no_task_without_need() {
     let mut bench = Bench::with(1, replicated(2));
     bench.calm(0);
     let first = bench.live();
-    let back = || Action::RollbackService(Bench::service(), None);
+    let back = || Action::Service(ServiceAction::Rollback(Bench::service(), None));
     let refused = bench.apply(1, back());
     let name = "web".to_owned();
-    assert_eq!(refused, Outcome::Refused(crate::command::Refusal::NoPreviousSpec { name }));
+    assert_eq!(refused, Outcome::Refused(crate::state::command::Refusal::NoPreviousSpec { name }));
     bench.update(1, |spec| renamed(spec, "other"));
     assert_eq!(bench.apply(2, back()), Outcome::Done);
     bench.calm(3);
@@ -391,12 +393,12 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
         pins,
         ..first.clone()
     };
-    bench.apply(0, Action::AdmitNode(Box::new(worker)));
-    bench.apply(0, Action::ReportNodes(vec![(node_id(7), NodeStatus::Ready)]));
+    bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
+    bench.apply(0, Action::Node(NodeAction::Report(vec![(node_id(7), NodeStatus::Ready)])));
     let Node { id, addr, hostname, engine_version, .. } = first;
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
     let place = ManagerPlace { addr, hostname, engine_version, level: Level::known(), machine };
-    bench.apply(0, Action::PlaceManager(id, place));
+    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     bench.apply(0, create_secret(5, "a"));
     let secret = grant(ObjectId::from_entropy([5; 17]), "a", "x");
     bench.update(0, |spec| {
@@ -428,7 +430,7 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
     // What no task on an engine was made for is with none of them, whatever labels pointed to it meanwhile.
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
     let object = ObjectId::from_entropy([5; 17]);
-    let back = Action::Rollback(Class::Secret, vec![object]);
+    let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));
     bench.apply(22 * SECOND, back);
     let (own, seen) = (after.1.0, 1_000);
     let at = Timestamp::from_nanos(23 * SECOND);
@@ -442,9 +444,13 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
     let held = Some(vec![Held { object, version: 2 }]);
     bench.apply(
         23 * SECOND,
-        Action::ReportTasks(id, vec![TaskReport { task: own, status, held, seen }]),
+        Action::Service(ServiceAction::ReportTasks(
+            id,
+            vec![TaskReport { task: own, status, held, seen }],
+        )),
     );
     let gone = DestroyVersion { id: object, number: 3, is_forced: false };
-    let destroyed = bench.apply(24 * SECOND, Action::DestroyVersion(Class::Secret, gone));
+    let destroyed =
+        bench.apply(24 * SECOND, Action::Secret(SecretAction::DestroyVersion(Class::Secret, gone)));
     assert_eq!(destroyed, Outcome::Done);
 }

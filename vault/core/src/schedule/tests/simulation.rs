@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::service::tests::with;
 use crate::service::{FailureAction, UpdateRules};
+use crate::state::command::ServiceAction;
 
 const NODES: u8 = 3;
 
@@ -71,7 +72,7 @@ fn happen(bench: &mut Bench, now: &mut u64, event: &Event) {
         Event::Turn => drop(bench.turn(*now)),
         Event::Wait(secs) => *now += u64::from(*secs) * SECOND,
         Event::Rollback => {
-            bench.apply(*now, Action::RollbackService(Bench::service(), None));
+            bench.apply(*now, Action::Service(ServiceAction::Rollback(Bench::service(), None)));
         }
     }
 }

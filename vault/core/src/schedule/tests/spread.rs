@@ -2,6 +2,7 @@
 
 use super::rolling::placed;
 use super::*;
+use crate::state::command::{NodeAction, SecretAction, ServiceAction};
 
 fn machine(rack: &str) -> Machine {
     let labels = Labels::parse([("rack".to_owned(), rack.to_owned())].into()).unwrap();
@@ -21,13 +22,13 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let Node { id, addr, hostname, engine_version, .. } = first.clone();
     let machine = Some(machine("b"));
     let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::PlaceManager(id, place));
+    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     let (worker, pins, machine) = (node_id(1), vec![KeyPin([2; 32])], claimed);
     let (id, level) = (worker, Level::known());
     let node = Node { id, pins, role: Role::Worker, level, machine, ..first };
-    bench.apply(0, Action::AdmitNode(Box::new(node)));
-    bench.apply(0, Action::RemoveService(Bench::service()));
-    bench.apply(0, Action::CreateService(web(0), Box::new(service)));
+    bench.apply(0, Action::Node(NodeAction::Admit(Box::new(node))));
+    bench.apply(0, Action::Service(ServiceAction::Remove(Bench::service())));
+    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(service))));
     bench.settle(0);
     (bench, worker)
 }
@@ -45,7 +46,7 @@ fn a_rack_that_is_a_workers_own_word_gets_it_no_more_secrets_than_any_other() {
         for n in 1..8 {
             let name = ServiceName::parse(&format!("web-{n}")).unwrap();
             let next = Box::new(ServiceSpec { name, ..service.clone() });
-            bench.apply(0, Action::CreateService(web(n), next));
+            bench.apply(0, Action::Service(ServiceAction::Create(web(n), next)));
             bench.settle(0);
         }
         assert_eq!(bench.live().len(), 8);
@@ -59,11 +60,11 @@ fn a_rack_that_is_a_workers_own_word_gets_it_no_more_secrets_than_any_other() {
 fn a_service_that_fills_every_plan_does_not_keep_another_from_starting() {
     let mut bench = Bench::with_replicas(10_000);
     let late = ServiceSpec { name: ServiceName::parse("worker").unwrap(), ..spec("web") };
-    bench.apply(0, Action::CreateService(web(0), Box::new(late)));
+    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(late))));
     for _ in 0..10 {
         let changes = bench.plan(0).changes;
         assert_eq!(changes.len(), TASK_CHANGES_MAX);
-        bench.apply(0, Action::ChangeTasks(changes));
+        bench.apply(0, Action::Service(ServiceAction::ChangeTasks(changes)));
     }
     assert_eq!(bench.state.tasks().of_service(web(0)).count(), 1);
 }
@@ -72,10 +73,10 @@ fn a_service_that_fills_every_plan_does_not_keep_another_from_starting() {
 fn a_removed_task_that_does_not_stop_closes_its_node_to_nobody() {
     let mut bench = Bench::with_replicas(1);
     bench.settle(0);
-    bench.apply(0, Action::RemoveService(Bench::service()));
+    bench.apply(0, Action::Service(ServiceAction::Remove(Bench::service())));
     let reserving =
         with(image(), |task| task.image.as_mut().unwrap().options.reserved.nano_cpus = 1);
-    bench.apply(0, Action::CreateService(web(0), Box::new(reserving.clone())));
+    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(reserving.clone()))));
     let node = bench.state.nodes().next().unwrap();
     assert_eq!(Taken::of(&bench.state).lack(node, &reserving.task), None);
 }
@@ -88,11 +89,14 @@ fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
     let grants = (0..20).map(|number| grant(object, "a", &format!("f{number}"))).collect();
     let spec = ServiceSpec { replicas: 2_000, ..granting("wide", grants) };
-    bench.apply(0, Action::CreateService(web(0), Box::new(spec)));
+    bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(spec))));
     bench.settle(0);
     let version = crate::state::tests::new_version(5, 2);
-    let version = crate::command::NewVersion { activate: false, canary: 1, ..version };
-    bench.apply(0, Action::Rotate(crate::versioned::Class::Secret, vec![version]));
+    let version = crate::state::command::NewVersion { activate: false, canary: 1, ..version };
+    bench.apply(
+        0,
+        Action::Secret(SecretAction::Rotate(crate::secret::Class::Secret, vec![version])),
+    );
     let assignments = bench.state.assignments(node_id(0));
     assert_eq!(assignments.values().filter(|task| task.versions[0] == Some(2)).count(), 1);
 }
@@ -100,27 +104,39 @@ fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "two durations are compared")]
 fn the_cost_of_deciding_canaries_adds_up_with_grants_and_does_not_multiply() {
-    use crate::command::{NewObject, NewVersion};
+    use crate::secret::Class;
+    use crate::state::command::{NewObject, NewVersion};
     use crate::state::tests::{new_secret, new_version};
-    use crate::versioned::Class;
     let id = |number: u16| ObjectId::parse(&format!("{number:025}")).unwrap();
     let time = |canaries: u16, services: u8| {
         let mut bench = Bench::with_replicas(0);
         let secret = |number| NewObject { id: id(number), ..new_secret(0, &format!("s{number}")) };
-        bench.apply(0, Action::Create(Class::Secret, (0..=canaries).map(secret).collect()));
+        bench.apply(
+            0,
+            Action::Secret(SecretAction::Create(
+                Class::Secret,
+                (0..=canaries).map(secret).collect(),
+            )),
+        );
         for number in 0..services {
             let grants = (0..1_000).map(|file| grant(id(0), "s0", &format!("f{file}"))).collect();
             let spec = ServiceSpec { replicas: 0, ..granting(&format!("w{number}"), grants) };
-            bench.apply(0, Action::CreateService(web(number), Box::new(spec)));
+            bench.apply(0, Action::Service(ServiceAction::Create(web(number), Box::new(spec))));
         }
         let canary =
             |number| NewVersion { id: id(number), activate: false, canary: 1, ..new_version(0, 2) };
-        bench.apply(0, Action::Rotate(Class::Secret, (1..=canaries).map(canary).collect()));
+        bench.apply(
+            0,
+            Action::Secret(SecretAction::Rotate(
+                Class::Secret,
+                (1..=canaries).map(canary).collect(),
+            )),
+        );
         assert_eq!(bench.state.canaries(Class::Secret).count(), usize::from(canaries));
         assert_eq!(bench.state.services().iter().count(), usize::from(services) + 1);
         let once = |_| {
             let begun = std::time::Instant::now();
-            crate::rollout::decide(&bench.state, Timestamp::default(), &mut <_>::default());
+            crate::secret::rollout::decide(&bench.state, Timestamp::default(), &mut <_>::default());
             begun.elapsed()
         };
         (0..5).map(once).min().unwrap()

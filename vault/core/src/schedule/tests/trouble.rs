@@ -3,6 +3,7 @@
 use super::rolling::placed;
 use super::*;
 use crate::service::{RestartCondition, RestartPolicy};
+use crate::state::command::NodeAction;
 
 const FINE: &str = "fine";
 const CRASHING: &str = "crashing";
@@ -122,7 +123,10 @@ fn no_step_of_a_slow_update_is_trouble() {
 fn a_task_on_a_lost_node_is_missed_a_minute_after_the_node() {
     let mut bench = Bench::with_replicas(1);
     bench.start(0);
-    bench.apply(1_000 * SECOND, Action::ReportNodes(vec![(node_id(0), NodeStatus::Down)]));
+    bench.apply(
+        1_000 * SECOND,
+        Action::Node(NodeAction::Report(vec![(node_id(0), NodeStatus::Down)])),
+    );
     bench.settle(1_000 * SECOND);
     assert_eq!([1_065, 1_066].map(|secs| bench.trouble(secs)), [FINE, SHORT]);
 }

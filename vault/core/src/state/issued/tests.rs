@@ -7,9 +7,11 @@ use coffer_pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
 
 use super::*;
-use crate::command::{Action, CreateCluster, Issued as IssuedCommand};
 use crate::id::NodeId;
 use crate::node::KeyPin;
+use crate::state::command::{
+    Action, ClusterAction, CreateCluster, Issued as IssuedCommand, NodeAction,
+};
 use crate::state::tests::nodes::demote;
 use crate::state::tests::{at, create_cluster, entropy};
 
@@ -56,19 +58,19 @@ fn node_id(n: u8) -> NodeId {
     NodeId::from_entropy(entropy(n))
 }
 
-fn at_secs(secs: u64, action: Action) -> crate::command::Command {
+fn at_secs(secs: u64, action: Action) -> crate::state::command::Command {
     at(secs * 1_000_000_000, action)
 }
 
 fn first() -> CreateCluster {
-    let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
     *first
 }
 
 fn admit(root: &mut Root, n: u8, role: Role) -> Action {
     let certified = if role == Role::Manager { leaf::Role::Manager } else { leaf::Role::Worker };
     let certificate = root.leaf(node_id(n), certified);
-    Action::AdmitNode(Box::new(Node {
+    Action::Node(NodeAction::Admit(Box::new(Node {
         id: node_id(n),
         role,
         raft_id: None,
@@ -76,7 +78,7 @@ fn admit(root: &mut Root, n: u8, role: Role) -> Action {
         certificate,
         certificate_end_secs: NOW_SECS + 90 * DAY_SECS,
         ..first().node
-    }))
+    })))
 }
 
 /// A cluster of one manager, 2, and a manager and a worker that joined, 3 and 4.
@@ -86,7 +88,7 @@ fn three() -> (State, Root) {
     cluster.root_certificate.clone_from(&root.pem);
     node.certificate = root.leaf(node.id, leaf::Role::Manager);
     let mut state = State::default();
-    let created = Action::CreateCluster(Box::new(CreateCluster { cluster, node }));
+    let created = Action::Cluster(ClusterAction::Create(Box::new(CreateCluster { cluster, node })));
     state.run(1, at_secs(NOW_SECS, created));
     state.run(2, at_secs(NOW_SECS, admit(&mut root, 3, Role::Manager)));
     state.run(3, at_secs(NOW_SECS, admit(&mut root, 4, Role::Worker)));
@@ -109,7 +111,7 @@ fn every_certificate_is_recorded_the_root_first() {
         role: Role::Worker,
         issuer: coffer_pki::rotation::Generation(1),
     };
-    let renew = Action::RenewNode(node_id(4), renewal, Some(KeyPin([4; 32])));
+    let renew = Action::Node(NodeAction::Renew(node_id(4), renewal, Some(KeyPin([4; 32]))));
     state.run(4, at_secs(NOW_SECS + 60, renew));
     let node = |n, role| Subject::Node { id: node_id(n).to_string(), role };
     let subjects: Vec<_> =
@@ -181,25 +183,25 @@ fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
     let of = |state: &State, n: u8| Facts::of(&state.node(node_id(n)).unwrap().certificate).serial;
     let (manager, worker) = (of(&state, 3), of(&state, 4));
     let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
-    state.run(4, at_secs(NOW_SECS + 1, Action::ReportNodes(heard)));
+    state.run(4, at_secs(NOW_SECS + 1, Action::Node(NodeAction::Report(heard))));
     assert!(serials(&state).is_empty());
-    state.run(5, at_secs(NOW_SECS + 2, Action::ReportNodes(Vec::new())));
+    state.run(5, at_secs(NOW_SECS + 2, Action::Node(NodeAction::Report(Vec::new()))));
     demote(&mut state, 5, node_id(3));
     assert_eq!(serials(&state), std::slice::from_ref(&manager));
     let end_secs = NOW_SECS + 90 * DAY_SECS;
     for (now_secs, count) in [(end_secs - 1, 2), (end_secs, 1)] {
         let mut late = state.clone();
-        late.run(6, at_secs(now_secs, Action::RemoveNode(node_id(4), true)));
+        late.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
         assert_eq!(serials(&late).len(), count, "what has ended needs no word");
     }
-    state.run(6, at_secs(NOW_SECS + 3, Action::RemoveNode(node_id(4), true)));
+    state.run(6, at_secs(NOW_SECS + 3, Action::Node(NodeAction::Remove(node_id(4), true))));
     let mut both = vec![manager.clone(), worker];
     both.sort();
     assert_eq!(serials(&state), both);
     let taken = state.issued().revoked().find(|(serial, _)| *serial == manager).unwrap().1;
     assert_eq!(taken, Revoked { at_secs: NOW_SECS + 2, end_secs });
     let late = end_secs + REMOVED_KEPT_SECS;
-    state.run(7, at_secs(late, Action::RemoveNode(node_id(3), true)));
+    state.run(7, at_secs(late, Action::Node(NodeAction::Remove(node_id(3), true))));
     assert!(serials(&state).is_empty());
 }
 

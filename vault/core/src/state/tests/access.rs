@@ -15,11 +15,14 @@ use crate::access::{
     Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, RefusalKind, Rights,
     Role as Bound, Step, SubjectName, Verb,
 };
-use crate::command::{Actor, NodeUpdate, Turn, UpdateService};
-use crate::driver::DriverName;
+use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
+use crate::secret::driver::DriverName;
 use crate::service::tests::with;
-use crate::token::{NewToken, TokenDigest};
+use crate::state::command::{
+    Actor, ClusterAction, KeysAction, NodeAction, NodeUpdate, SecretAction, ServiceAction, Turn,
+    UpdateService,
+};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -90,7 +93,10 @@ fn join(group: &str, member: &str) -> Action {
 }
 
 fn secret(name: &str) -> Action {
-    Action::Create(Class::Secret, vec![NewObject { id: id_of(name), ..new_secret(0, name) }])
+    Action::Secret(SecretAction::Create(
+        Class::Secret,
+        vec![NewObject { id: id_of(name), ..new_secret(0, name) }],
+    ))
 }
 
 fn reading(name: &str, secrets: &[&str]) -> ServiceSpec {
@@ -98,12 +104,16 @@ fn reading(name: &str, secrets: &[&str]) -> ServiceSpec {
 }
 
 fn create(spec: ServiceSpec) -> Action {
-    Action::CreateService(id_of(spec.name.as_str()).into(), Box::new(spec))
+    Action::Service(ServiceAction::Create(id_of(spec.name.as_str()).into(), Box::new(spec)))
 }
 
 fn update(spec: ServiceSpec) -> Action {
     let id = id_of(spec.name.as_str()).into();
-    Action::UpdateService(UpdateService { id, expected: None, spec: Box::new(spec) })
+    Action::Service(ServiceAction::Update(UpdateService {
+        id,
+        expected: None,
+        spec: Box::new(spec),
+    }))
 }
 
 impl World {
@@ -174,52 +184,63 @@ fn shop() -> World {
 
 fn token(role: Role) -> Action {
     let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
-    Action::CreateToken(NewToken {
+    Action::Cluster(ClusterAction::CreateToken(NewToken {
         id,
         role,
         digest,
         ttl_secs: Some(60),
         uses_max: None,
         returning: None,
-    })
+    }))
 }
 
 #[test]
 fn each_role_does_what_it_may_and_is_refused_the_rest() {
     let world = shop();
-    let read = |name| Action::Read(vec![(id_of(name), 1)]);
+    let read = |name| Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
     let scaled = ServiceSpec { replicas: 3, ..reading("shop-pay", &["bank-db"]) };
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    let by_driver =
-        Action::Create(Class::Secret, vec![NewObject { driver, ..new_secret(9, "shop-x") }]);
+    let by_driver = Action::Secret(SecretAction::Create(
+        Class::Secret,
+        vec![NewObject { driver, ..new_secret(9, "shop-x") }],
+    ));
     let (id, availability) = (NodeId::from_entropy(entropy(2)), Some(Availability::Drain));
-    let drain = Action::UpdateNode(NodeUpdate {
+    let drain = Action::Node(NodeAction::Update(NodeUpdate {
         id,
         expected: None,
         role: None,
         availability,
         labels: None,
-    });
+    }));
     for (action, allowed) in [
         (secret("SHOP-new"), "lead dev boss"),
         (secret("shopper"), "boss"),
         (read("shop-db"), "lead dev app boss"),
         (read("shop-key"), "lead dev boss"),
         (read("shopping"), "boss"),
-        (Action::Read(vec![(id_of("shop-db"), 1), (id_of("bank-db"), 1)]), "boss"),
+        (
+            Action::Secret(SecretAction::Read(vec![(id_of("shop-db"), 1), (id_of("bank-db"), 1)])),
+            "boss",
+        ),
         (create(reading("shop-api", &[])), "lead dev ci ops boss"),
         (create(reading("shop-api", &["shop-db"])), "lead dev ci boss"),
         (create(reading("shop-api", &["bank-db"])), "boss"),
         (update(reading("shop-pay", &[])), "boss"),
         (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
         (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
-        (Action::RemoveService(id_of("shop-web").into()), "lead dev ci boss"),
+        (Action::Service(ServiceAction::Remove(id_of("shop-web").into())), "lead dev ci boss"),
         (by_driver, "boss"),
         (drain, "ops boss"),
         (token(Role::Worker), "boss"),
         (token(Role::Manager), "boss"),
-        (Action::SetAutolock(Some(sealed())), "boss"),
-        (Action::RaiseLevel(RaiseLevel { level: Level::FIRST, version: String::new() }), "boss"),
+        (Action::Keys(KeysAction::SetAutolock(Some(sealed()))), "boss"),
+        (
+            Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel {
+                level: Level::FIRST,
+                version: String::new(),
+            })),
+            "boss",
+        ),
         (give("ops developer shop-db", FOREVER), "lead boss"),
         (give("lead admin *", FOREVER), "boss"),
         (take("app reader shop-db"), "lead boss"),
@@ -244,15 +265,15 @@ fn a_registrys_credential_needs_use_and_the_labels_of_a_plugins_secret_need_all_
     assert_eq!(world.asked("ci", create(pulling("shop-db"))), "");
     assert!(world.asked("ci", create(pulling("bank-db"))).starts_with("ci may not use"));
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    world.root([Action::Create(
+    world.root([Action::Secret(SecretAction::Create(
         Class::Secret,
         vec![NewObject { driver, ..new_secret(9, "shop-y") }],
-    )]);
+    ))]);
     let relabel = |id| {
-        Action::Update(
+        Action::Secret(SecretAction::Update(
             Class::Secret,
             UpdateObject { id, expected: None, labels: Some(Labels::default()), limit: None },
-        )
+        ))
     };
     assert_eq!(world.asked("dev", relabel(id_of("shop-db"))), "");
     assert!(world.asked("dev", relabel(id(9))).contains("what a plugin is asked"));
@@ -262,7 +283,7 @@ fn a_registrys_credential_needs_use_and_the_labels_of_a_plugins_secret_need_all_
 fn a_rollback_needs_use_of_what_it_brings_back() {
     let mut world = shop();
     world.root([update(reading("shop-pay", &[]))]);
-    let back = || Action::RollbackService(id_of("shop-pay").into(), None);
+    let back = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
     assert!(world.asked("dev", back()).starts_with("dev may not use secret/bank-db"));
     assert_eq!(world.asked("boss", back()), "");
 }
@@ -270,7 +291,8 @@ fn a_rollback_needs_use_of_what_it_brings_back() {
 #[test]
 fn a_refusal_names_the_missing_right_and_nothing_that_is_hidden() {
     let world = shop();
-    let (hidden, remove) = (id_of("bank-db"), |name| Action::Remove(Class::Secret, id_of(name)));
+    let (hidden, remove) =
+        (id_of("bank-db"), |name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name))));
     for (session, action, expected) in [
         (
             "ci",
@@ -394,7 +416,7 @@ fn a_template_is_changed_only_by_those_who_may_use_all_that_it_can_read() {
     let mut world = shop();
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
-    world.root([Action::Create(Class::Secret, vec![template])]);
+    world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
     let (id, number) = (id_of("shop-conf"), 2);
     let version = NewVersion {
         id,
@@ -406,12 +428,18 @@ fn a_template_is_changed_only_by_those_who_may_use_all_that_it_can_read() {
         expected: None,
     };
     world.root([update(reading("shop-web", &["shop-db", "shop-conf"]))]);
-    assert_eq!(world.by("dev", Action::Rotate(Class::Secret, vec![version.clone()])), Ok(()));
+    assert_eq!(
+        world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version.clone()]))),
+        Ok(())
+    );
     world.root([update(reading("shop-pay", &["bank-db", "shop-conf"]))]);
     for action in [
-        Action::Rotate(Class::Secret, vec![NewVersion { number: 3, ..version }]),
-        Action::Activate(Class::Secret, vec![(id, VersionRef::Number(1))]),
-        Action::Rollback(Class::Secret, vec![id]),
+        Action::Secret(SecretAction::Rotate(
+            Class::Secret,
+            vec![NewVersion { number: 3, ..version }],
+        )),
+        Action::Secret(SecretAction::Activate(Class::Secret, vec![(id, VersionRef::Number(1))])),
+        Action::Secret(SecretAction::Rollback(Class::Secret, vec![id])),
     ] {
         let refused = world.asked("dev", action.clone());
         assert!(
@@ -428,11 +456,11 @@ fn no_task_gets_a_secret_back_by_failing() {
         let (mut world, id) = (shop(), id_of("shop-pay"));
         world.root([update(reading("shop-pay", after))]);
         let turn = Turn::GoBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::ChangeTasks(vec![TaskChange::Turn(
+        world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
             id.into(),
             world.state.index(),
             turn,
-        )])]);
+        )]))]);
         let grants = &world.state.services().get(id).unwrap().spec.task.grants;
         assert_eq!(grants.first().map_or("", |one| one.name.as_str()), expected);
     }

@@ -2,9 +2,9 @@
 
 use super::held::{held, node, service, task, with_tasks};
 use super::*;
-use crate::canary::{CanaryResult, Decision};
-use crate::command::RolledBack;
-use crate::rollout::{Watched, decide};
+use crate::secret::canary::{CanaryResult, Decision};
+use crate::secret::rollout::{Watched, decide};
+use crate::state::command::{RolledBack, SecretAction, ServiceAction};
 
 fn moment(ns: u64) -> Timestamp {
     Timestamp::from_nanos(ns)
@@ -15,7 +15,7 @@ pub(super) fn trying() -> State {
     let mut state = with_tasks();
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 2) };
     assert_eq!(
-        state.run(5, at(100, Action::Rotate(Class::Secret, vec![version]))),
+        state.run(5, at(100, Action::Secret(SecretAction::Rotate(Class::Secret, vec![version])))),
         Outcome::Rotated(vec![(id(5), 2)])
     );
     state
@@ -31,7 +31,10 @@ pub(super) fn report(state: &mut State, n: u8, how: TaskState, version: u32) {
     };
     let held = Some(vec![held(5, version)]);
     let report = TaskReport { task: task(n), status, held, seen: state.index() };
-    state.run(state.index() + 1, at(101, Action::ReportTasks(node(), vec![report])));
+    state.run(
+        state.index() + 1,
+        at(101, Action::Service(ServiceAction::ReportTasks(node(), vec![report]))),
+    );
 }
 
 fn versions(state: &State) -> Vec<(u8, Option<u32>)> {
@@ -40,13 +43,19 @@ fn versions(state: &State) -> Vec<(u8, Option<u32>)> {
 }
 
 fn rollback(state: &mut State) -> Outcome {
-    state.run(state.index() + 1, at(120, Action::Rollback(Class::Secret, vec![id(5)])))
+    state.run(
+        state.index() + 1,
+        at(120, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))),
+    )
 }
 
 /// Applies the decision that is due, and returns the result.
 pub(super) fn end(state: &mut State) -> CanaryResult {
     let decision = decide(state, moment(102), &mut Watched::default()).remove(0);
-    state.run(state.index() + 1, at(110, Action::EndCanary(Box::new(decision))));
+    state.run(
+        state.index() + 1,
+        at(110, Action::Secret(SecretAction::EndCanary(Box::new(decision)))),
+    );
     state.canary_outcome(id(5)).unwrap().result.clone()
 }
 
@@ -55,7 +64,8 @@ fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
     let mut state = trying();
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(1)), (32, Some(2))]);
     let destroy = DestroyVersion { id: id(5), number: 2, is_forced: true };
-    let refused = state.run(6, at(100, Action::DestroyVersion(Class::Secret, destroy)));
+    let refused =
+        state.run(6, at(100, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
     let monitor = state.services().get(service(20).object()).unwrap().spec.update.monitor_ns;
     let (mut watched, start) = (Watched::default(), moment(200));
@@ -68,7 +78,7 @@ fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
     assert_eq!(decide(&state, moment(end.nanos() - 1)), []);
     let passed = Decision { class: Class::Secret, targets: vec![(id(5), 2)], failure: None };
     assert_eq!(decide(&state, end), std::slice::from_ref(&passed));
-    state.run(20, at(110, Action::EndCanary(Box::new(passed))));
+    state.run(20, at(110, Action::Secret(SecretAction::EndCanary(Box::new(passed)))));
     assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Passed);
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
     assert_eq!(decide(&state, end), []);
@@ -88,7 +98,7 @@ fn if_one_of_them_fails_all_go_back_and_the_version_stays_until_nobody_can_have_
     assert_eq!((secret.current(), secret.pending().unwrap().number, secret.canary), (1, 2, 0));
     let destroy = || {
         let one = DestroyVersion { id: id(5), number: 2, is_forced: false };
-        at(110, Action::DestroyVersion(Class::Secret, one))
+        at(110, Action::Secret(SecretAction::DestroyVersion(Class::Secret, one)))
     };
     let refused = state.run(21, destroy());
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionHeld { .. })), "{refused:?}");
@@ -115,7 +125,7 @@ fn a_rollback_during_a_canary_aborts_it() {
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(2)), (32, Some(2))]);
     assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Aborted);
     let late = Decision { class: Class::Secret, targets: vec![(id(5), 3)], failure: None };
-    state.run(20, at(130, Action::EndCanary(Box::new(late))));
+    state.run(20, at(130, Action::Secret(SecretAction::EndCanary(Box::new(late)))));
     assert_eq!(state.secrets().get(id(5)).unwrap().current(), 2, "a late verdict is ignored");
 }
 

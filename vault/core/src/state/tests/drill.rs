@@ -5,8 +5,8 @@ use coffer_pki::url::HttpsUrl;
 
 use super::nodes::{admit_by, change, demote, managers, node_id};
 use super::*;
-use crate::command::Issued;
-use crate::root::{Begin, RootRefusal, Step};
+use crate::cluster::root::{Begin, RootRefusal, Step};
+use crate::state::command::{ClusterAction, Issued, NodeAction};
 
 const PHASES: [Phase; 4] = [Phase::Prepared, Phase::Trusting, Phase::Reissuing, Phase::Retiring];
 /// More than any rotation of a few nodes takes.
@@ -45,7 +45,10 @@ impl Drill {
             lifetime_secs: None,
             external: Vec::new(),
         };
-        assert_eq!(self.act(Action::Root(Step::Begin(Box::new(begin)))), Outcome::Done);
+        assert_eq!(
+            self.act(Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(begin))))),
+            Outcome::Done
+        );
     }
 
     fn phase(&self) -> Option<Phase> {
@@ -59,7 +62,7 @@ impl Drill {
         for (n, (id, role)) in (100..).zip(nodes) {
             let told = self.state.told(id).unwrap();
             if let Some(ack) = told.ack {
-                self.act(Action::Root(Step::Acknowledge(id, ack)));
+                self.act(Action::Cluster(ClusterAction::Root(Step::Acknowledge(id, ack))));
             }
             if told.is_to_renew {
                 let issued = Issued {
@@ -70,11 +73,14 @@ impl Drill {
                     request: Vec::new(),
                     issuer: self.state.cluster().unwrap().signer().generation,
                 };
-                assert_eq!(self.act(Action::RenewNode(id, issued, None)), Outcome::Done);
+                assert_eq!(
+                    self.act(Action::Node(NodeAction::Renew(id, issued, None))),
+                    Outcome::Done
+                );
             }
         }
         let heard = self.state.nodes().map(|node| (node.id, NodeStatus::Ready)).collect();
-        self.act(Action::ReportNodes(heard));
+        self.act(Action::Node(NodeAction::Report(heard)));
         let Some(outlook) = self.state.root_outlook(Some(node_id(2)), 0) else { return };
         let step = match outlook.step {
             Next::Wait => return,
@@ -85,7 +91,7 @@ impl Drill {
                 Step::Finish(1, self.phase().unwrap(), Some(Box::new([sealed(), sealed()])))
             }
         };
-        assert_eq!(self.act(Action::Root(step)), Outcome::Done);
+        assert_eq!(self.act(Action::Cluster(ClusterAction::Root(step))), Outcome::Done);
     }
 
     #[track_caller]
@@ -137,7 +143,7 @@ fn nodes_are_promoted_and_demoted_in_each_phase_of_a_rotation() {
         drill.act(admit_by(9, Role::Worker, Generation(1)));
         drill.begin();
         drill.reach(Some(phase));
-        let promoted = drill.act(Action::UpdateNode(change(9, Role::Manager)));
+        let promoted = drill.act(Action::Node(NodeAction::Update(change(9, Role::Manager))));
         assert_eq!(promoted, Outcome::Done, "{phase:?}");
         drill.index += 1;
         demote(&mut drill.state, drill.index, node_id(3));
@@ -150,7 +156,7 @@ fn nodes_are_promoted_and_demoted_in_each_phase_of_a_rotation() {
 #[test]
 fn an_external_ca_signs_by_a_root_whose_key_may_be_here_or_not() {
     let mut drill = Drill::new();
-    let sign_by = |external| Action::Root(Step::SignBy(external));
+    let sign_by = |external| Action::Cluster(ClusterAction::Root(Step::SignBy(external)));
     assert_eq!(drill.act(sign_by(external())), Outcome::Done);
     assert_eq!(drill.state.cluster().unwrap().signer().external, external());
     assert_eq!(drill.act(sign_by(Vec::new())), Outcome::Done, "the managers have the key, too");
@@ -171,12 +177,12 @@ fn an_external_ca_signs_by_a_root_whose_key_may_be_here_or_not() {
         lifetime_secs: None,
         external: external(),
     };
-    drill.act(Action::Root(Step::Begin(Box::new(change))));
+    drill.act(Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(change)))));
     for phase in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {
-        drill.act(Action::Root(Step::Enter(2, phase)));
+        drill.act(Action::Cluster(ClusterAction::Root(Step::Enter(2, phase))));
     }
     let tokens = Some(Box::new([sealed(), sealed()]));
-    drill.act(Action::Root(Step::Finish(2, Phase::Retiring, tokens)));
+    drill.act(Action::Cluster(ClusterAction::Root(Step::Finish(2, Phase::Retiring, tokens))));
     let cluster = Arc::clone(drill.state.cluster().unwrap());
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("outside", &None));
     assert!(

@@ -1,11 +1,14 @@
 //! The exact edges of the rules: bounds reached and passed by one, what is carried over, what is ignored.
 
 use super::*;
-use crate::command::{NewTask, TaskChange, TaskReport, UseEpoch};
+use crate::cluster::join_token::{NewToken, Token, TokenDigest};
 use crate::id::{TaskId, TokenId};
+use crate::keys::seal::KeyDigest;
 use crate::limits::VERSION_LABELS_MAX;
-use crate::seal::KeyDigest;
-use crate::token::{NewToken, Token, TokenDigest};
+use crate::state::command::{
+    ClusterAction, KeysAction, NewTask, SecretAction, ServiceAction, TaskChange, TaskReport,
+    UseEpoch,
+};
 
 fn task(n: u8) -> TaskId {
     TaskId::from_entropy(entropy(n))
@@ -20,8 +23,11 @@ fn with_task() -> State {
     let mut state = cluster();
     let service = ServiceSpec { replicas: 2, ..spec("web") };
     let id = ServiceId::from_entropy(entropy(9));
-    state.run(2, at(20, Action::CreateService(id, Box::new(service))));
-    state.run(3, at(30, Action::ChangeTasks(vec![create_task(1, 1, node())])));
+    state.run(2, at(20, Action::Service(ServiceAction::Create(id, Box::new(service)))));
+    state.run(
+        3,
+        at(30, Action::Service(ServiceAction::ChangeTasks(vec![create_task(1, 1, node())]))),
+    );
     state
 }
 
@@ -36,7 +42,7 @@ fn a_secret_keeps_the_labels_and_the_limit_that_it_was_made_with() {
     let labels = Labels::parse([("env".to_owned(), "test".to_owned())].into()).unwrap();
     let limit = VersionLimit::parse(7).unwrap();
     let made = NewObject { labels: labels.clone(), limit, ..new_secret(5, "a") };
-    state.run(2, at(20, Action::Create(Class::Secret, vec![made])));
+    state.run(2, at(20, Action::Secret(SecretAction::Create(Class::Secret, vec![made]))));
     let object = state.secrets().get(id(5)).unwrap();
     assert_eq!((&object.labels, object.limit), (&labels, limit));
 }
@@ -80,7 +86,10 @@ fn a_value_under_the_same_key_is_not_replaced() {
     let other = || Sealed { nonce: [7; 24], ..sealed() };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
     for what in [version, SealedAt::Own(Kind::RootKey)] {
-        state.run(9, at(40, Action::Reseal(vec![Resealed { what, sealed: other() }])));
+        state.run(
+            9,
+            at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: other() }]))),
+        );
     }
     let kept = &state.secrets().get(id(5)).unwrap().versions[0].sealed;
     assert_eq!(kept.nonce, [0; 24]);
@@ -93,11 +102,14 @@ fn tasks_are_made_once_on_nodes_that_are_there_in_slots_that_are_there() {
     let stranger = NodeId::from_entropy(entropy(3));
     let unfit = [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, stranger)];
     for change in unfit {
-        state.run(4, at(40, Action::ChangeTasks(vec![change])));
+        state.run(4, at(40, Action::Service(ServiceAction::ChangeTasks(vec![change]))));
         assert_eq!((state.tasks().len(), state.workload_index()), (1, 3));
     }
     // The same task once more, elsewhere: it stays as it was.
-    state.run(5, at(50, Action::ChangeTasks(vec![create_task(1, 2, node())])));
+    state.run(
+        5,
+        at(50, Action::Service(ServiceAction::ChangeTasks(vec![create_task(1, 2, node())]))),
+    );
     assert_eq!(state.tasks().get(task(1)).unwrap().slot, 1);
     assert_eq!((state.index(), state.workload_index()), (5, 3));
     assert!(!state.tasks().is_empty() && State::default().tasks().is_empty());
@@ -109,7 +121,9 @@ fn tasks_are_made_once_on_nodes_that_are_there_in_slots_that_are_there() {
 fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
     let mut state = with_task();
     let workload = |state: &State| state.workload_index();
-    let desire = |desired| Action::ChangeTasks(vec![TaskChange::Desire(task(1), desired)]);
+    let desire = |desired| {
+        Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Desire(task(1), desired)]))
+    };
     state.run(4, at(40, desire(TaskState::Running)));
     assert_eq!(workload(&state), 3, "as it was");
     state.run(5, at(50, desire(TaskState::Shutdown)));
@@ -123,7 +137,10 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
         let at = Timestamp::from_nanos(ns);
         let status =
             TaskStatus { state, at, error: error.to_owned(), exit_code: None, container: None };
-        Action::ReportTasks(node(), vec![TaskReport { task: task(1), status, held: None, seen: 0 }])
+        Action::Service(ServiceAction::ReportTasks(
+            node(),
+            vec![TaskReport { task: task(1), status, held: None, seen: 0 }],
+        ))
     };
     state.run(7, at(70, report(1, TaskState::Running, "first")));
     state.run(8, at(80, report(2, TaskState::Running, "again")));
@@ -131,7 +148,7 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
     assert_eq!((status.at, status.error.as_str()), (Timestamp::from_nanos(70), "first"));
     assert_eq!(workload(&state), 7);
     // What runs is not forgotten; what has ended is.
-    let forget = || Action::ChangeTasks(vec![TaskChange::Forget(task(1))]);
+    let forget = || Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Forget(task(1))]));
     state.run(9, at(90, forget()));
     assert_eq!(state.tasks().len(), 1);
     state.run(10, at(100, report(3, TaskState::Failed, "ended")));
@@ -160,7 +177,10 @@ fn a_task_goes_where_fewest_run_whatever_has_ended_there() {
     let other = Node { id: idle, ..Node::clone(state.node(node()).unwrap()) };
     state.nodes.insert(other);
     for (n, index) in [(2, 10), (3, 20), (4, 30)] {
-        state.run(index, at(40, Action::ChangeTasks(vec![create_task(n, 2, idle)])));
+        state.run(
+            index,
+            at(40, Action::Service(ServiceAction::ChangeTasks(vec![create_task(n, 2, idle)]))),
+        );
         let failed = TaskState::Failed;
         let at_once = Timestamp::from_nanos(50);
         let status = TaskStatus {
@@ -171,7 +191,7 @@ fn a_task_goes_where_fewest_run_whatever_has_ended_there() {
             container: None,
         };
         let report = vec![TaskReport { task: task(n), status, held: None, seen: 0 }];
-        state.run(index + 1, at(50, Action::ReportTasks(idle, report)));
+        state.run(index + 1, at(50, Action::Service(ServiceAction::ReportTasks(idle, report))));
     }
     let later = Timestamp::from_nanos(60_000_000_000);
     let plan = crate::schedule::plan(&state, later, &mut || task(9));
@@ -187,19 +207,22 @@ fn with_all() -> State {
     let mut state = with_task();
     let asked = |ns, action| Command { request: Some(RequestId([1; 16])), ..at(ns, action) };
     state.run(4, asked(40, create_secret(5, "a")));
-    state.run(5, at(50, Action::Create(Class::Config, vec![new_secret(6, "a")])));
+    state.run(
+        5,
+        at(50, Action::Secret(SecretAction::Create(Class::Config, vec![new_secret(6, "a")]))),
+    );
     let service = granting("two", vec![grant(id(5), "a", "a")]);
     let two = ServiceId::from_entropy(entropy(8));
-    state.run(6, at(60, Action::CreateService(two, Box::new(service))));
+    state.run(6, at(60, Action::Service(ServiceAction::Create(two, Box::new(service)))));
     let digest = Some(KeyDigest([7; 32]));
     let in_use = UseEpoch { epoch: Epoch(2), digest, fulfils: vec![] };
-    state.run(7, at(70, Action::UseEpoch(in_use)));
+    state.run(7, at(70, Action::Keys(KeysAction::UseEpoch(in_use))));
     let unlock_key = Sealed { epoch: Epoch(2), ..sealed() };
-    state.run(7, at(70, Action::SetAutolock(Some(unlock_key))));
+    state.run(7, at(70, Action::Keys(KeysAction::SetAutolock(Some(unlock_key)))));
     let (id, digest) = (TokenId::from_entropy(entropy(7)), TokenDigest([7; 32]));
     let (ttl_secs, uses_max, returning) = (None, None, None);
     let token = NewToken { id, role: Role::Worker, digest, ttl_secs, uses_max, returning };
-    state.run(7, at(70, Action::CreateToken(token)));
+    state.run(7, at(70, Action::Cluster(ClusterAction::CreateToken(token))));
     state.wanted_epoch = Epoch(3);
     state.removed.insert(NodeId::from_entropy(entropy(6)), 9);
     state.issued.insert_revoked(vec![1], Revoked { at_secs: 8, end_secs: 9 });
@@ -243,9 +266,12 @@ fn an_id_that_is_taken_makes_no_second_object() {
     let taken = || Outcome::Refused(Refusal::OutOfSequence);
     assert_eq!(state.run(6, at(60, create_secret(5, "b"))), taken());
     let twice = vec![new_secret(7, "c"), new_secret(7, "d")];
-    assert_eq!(state.run(7, at(70, Action::Create(Class::Secret, twice))), taken());
+    assert_eq!(
+        state.run(7, at(70, Action::Secret(SecretAction::Create(Class::Secret, twice)))),
+        taken()
+    );
     let web = ServiceId::from_entropy(entropy(9));
-    let other = Action::CreateService(web, Box::new(spec("other")));
+    let other = Action::Service(ServiceAction::Create(web, Box::new(spec("other"))));
     assert_eq!(state.run(8, at(80, other)), taken());
     assert_eq!((state.secrets().len(), numbers(&state, 5)), (1, vec![1, 2]));
     assert!(!state.secrets().is_empty() && state.configs().is_empty());
@@ -256,9 +282,15 @@ fn an_id_that_is_taken_makes_no_second_object() {
 #[test]
 fn two_that_believe_to_lead_fill_a_slot_once() {
     let mut state = with_task();
-    state.run(4, at(31, Action::ChangeTasks(vec![create_task(2, 1, node())])));
+    state.run(
+        4,
+        at(31, Action::Service(ServiceAction::ChangeTasks(vec![create_task(2, 1, node())]))),
+    );
     assert!(state.tasks().get(task(2)).is_none(), "the slot has a task");
-    state.run(5, at(32, Action::ChangeTasks(vec![create_task(3, 2, node())])));
+    state.run(
+        5,
+        at(32, Action::Service(ServiceAction::ChangeTasks(vec![create_task(3, 2, node())]))),
+    );
     assert!(state.tasks().get(task(3)).is_some(), "the other one has none");
     let ended = TaskStatus {
         state: TaskState::Failed,
@@ -268,14 +300,17 @@ fn two_that_believe_to_lead_fill_a_slot_once() {
         container: None,
     };
     let report = TaskReport { task: task(1), status: ended, held: None, seen: 0 };
-    state.run(6, at(33, Action::ReportTasks(node(), vec![report])));
-    state.run(7, at(34, Action::ChangeTasks(vec![create_task(4, 1, node())])));
+    state.run(6, at(33, Action::Service(ServiceAction::ReportTasks(node(), vec![report]))));
+    state.run(
+        7,
+        at(34, Action::Service(ServiceAction::ChangeTasks(vec![create_task(4, 1, node())]))),
+    );
     assert!(state.tasks().get(task(4)).is_some(), "its task has ended");
 }
 
 #[test]
 fn what_came_of_a_backup_is_an_event_and_whoever_makes_one_looks_again() {
-    use crate::backups::{Asked, Schedule, Step};
+    use crate::cluster::backups::{Asked, Schedule, Step};
     let schedule =
         Schedule { every_secs: 600, keep: 1, recipients: vec![], dir: "/backups".into() };
     let mut state = cluster();
@@ -289,7 +324,8 @@ fn what_came_of_a_backup_is_an_event_and_whoever_makes_one_looks_again() {
         (7, Step::Ask(node()), None),
         (8, Step::Report(asked(7), Err("no room".into())), Some("backup failed")),
     ] {
-        let applied = state.apply(index, at(10 + index, Action::Backup(step)));
+        let applied =
+            state.apply(index, at(10 + index, Action::Cluster(ClusterAction::Backup(step))));
         assert_eq!(applied.outcome, Outcome::Done, "{index}");
         let told: Vec<_> = applied.events.iter().map(|event| event.name.as_ref()).collect();
         assert_eq!(told, Vec::from_iter(event), "{index}");

@@ -1,9 +1,9 @@
 //! What tasks hold: who is shown, what is not destroyed, and when it is let go.
 
 use super::*;
-use crate::command::{HolderName, NewTask};
 use crate::node::Engine;
-use crate::task::Held;
+use crate::service::task::Held;
+use crate::state::command::{HolderName, NewTask, SecretAction, ServiceAction};
 
 pub(super) fn service(n: u8) -> ServiceId {
     ServiceId::from_entropy(entropy(n))
@@ -30,7 +30,10 @@ fn report(n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
 fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
-    Action::ReportTasks(node(), vec![TaskReport { task: task(n), status, held, seen }])
+    Action::Service(ServiceAction::ReportTasks(
+        node(),
+        vec![TaskReport { task: task(n), status, held, seen }],
+    ))
 }
 
 /// The secret 5 at version 1, and the services "web" with the tasks 30 and 31 and "api" with 32.
@@ -39,13 +42,13 @@ pub(super) fn with_tasks() -> State {
     for (n, name, slots) in [(20, "web", &[30_u8, 31][..]), (21, "api", &[32])] {
         let grants = vec![grant(id(5), "a", "x")];
         let spec = ServiceSpec { replicas: 2, ..granting(name, grants) };
-        state.run(3, at(30, Action::CreateService(service(n), Box::new(spec))));
+        state.run(3, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
         let create = |(slot, id): (u64, &u8)| {
             let (id, service, node) = (task(*id), service(n), node());
             TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
         };
         let changes = (1..).zip(slots).map(create).collect();
-        state.run(4, at(30, Action::ChangeTasks(changes)));
+        state.run(4, at(30, Action::Service(ServiceAction::ChangeTasks(changes))));
     }
     state
 }
@@ -80,7 +83,10 @@ fn a_task_holds_what_it_is_going_to_get_until_its_node_says_otherwise() {
     assert_eq!(holders(&state)[1..], [held_by(2, "api", 1), held_by(2, "web", 1)], "too late");
     state.run(10, at(30, report(31, TaskState::Rejected, Some(vec![held(5, 1)]))));
     assert_eq!(holders(&state), [held_by(2, "api", 1), held_by(2, "web", 1)], "it has ended");
-    state.run(11, at(30, Action::ChangeTasks(vec![TaskChange::Forget(task(31))])));
+    state.run(
+        11,
+        at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Forget(task(31))]))),
+    );
     assert_eq!(holders(&state).len(), 2);
 }
 
@@ -95,12 +101,12 @@ fn a_version_that_tasks_hold_is_destroyed_only_by_force() {
     };
     let all = held_by(vec![holder("api", 1), holder("web", 2)]);
     assert_eq!(state.run(6, at(30, destroy(1))), all);
-    state.run(7, at(30, Action::RemoveService(service(21))));
+    state.run(7, at(30, Action::Service(ServiceAction::Remove(service(21)))));
     let nameless = held_by(vec![holder(&service(21).to_string(), 1), holder("web", 2)]);
     assert_eq!(state.run(8, at(30, destroy(1))), nameless, "its task still runs");
     let mut forced = state.clone();
     let one = DestroyVersion { id: id(5), number: 1, is_forced: true };
-    let force = Action::DestroyVersion(Class::Secret, one);
+    let force = Action::Secret(SecretAction::DestroyVersion(Class::Secret, one));
     assert_eq!(forced.run(9, at(30, force)), Outcome::Done);
     assert_eq!(numbers(&forced, 5), [2]);
     for n in [30, 31, 32] {
@@ -112,7 +118,10 @@ fn a_version_that_tasks_hold_is_destroyed_only_by_force() {
 #[test]
 fn a_task_whose_node_is_gone_for_good_holds_nothing() {
     let mut state = with_tasks();
-    state.run(5, at(30, Action::ChangeTasks(vec![TaskChange::Orphan(task(32))])));
+    state.run(
+        5,
+        at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Orphan(task(32))]))),
+    );
     assert_eq!(holders(&state), [held_by(1, "web", 2)]);
 }
 
@@ -120,7 +129,8 @@ fn a_task_whose_node_is_gone_for_good_holds_nothing() {
 fn what_tasks_read_is_not_destroyed_by_force_either() {
     let mut state = with_tasks();
     let one = DestroyVersion { id: id(5), number: 1, is_forced: true };
-    let refused = state.run(5, at(30, Action::DestroyVersion(Class::Secret, one)));
+    let refused =
+        state.run(5, at(30, Action::Secret(SecretAction::DestroyVersion(Class::Secret, one))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
 }
 
@@ -155,7 +165,7 @@ fn a_node_says_nothing_of_what_was_not_granted_or_of_other_nodes_tasks() {
     };
     let other = TaskReport { task: task(31), status, held: Some(vec![]), seen: 9 };
     let stranger = NodeId::from_entropy(entropy(77));
-    state.run(7, at(30, Action::ReportTasks(stranger, vec![other])));
+    state.run(7, at(30, Action::Service(ServiceAction::ReportTasks(stranger, vec![other]))));
     assert_eq!(state.tasks().get(task(31)).unwrap().held, [held(5, 1)]);
 }
 
@@ -165,7 +175,9 @@ fn a_report_that_changes_nothing_is_no_news_whatever_it_claims() {
     let mut state = with_tasks();
     state.run(5, at(30, report(30, TaskState::Running, Some(vec![held(5, 1)]))));
     let news = |state: &State, seen, task_state, held| {
-        let Action::ReportTasks(_, mut reports) = report_at(seen, 30, task_state, held) else {
+        let Action::Service(ServiceAction::ReportTasks(_, mut reports)) =
+            report_at(seen, 30, task_state, held)
+        else {
             unreachable!()
         };
         let own = state.tasks().get(task(30)).unwrap();
@@ -195,7 +207,7 @@ fn a_report_that_changes_nothing_is_no_news_whatever_it_claims() {
     assert!(is_told(&state), "the node has seen the change, and shows what it showed before");
     state.run(7, at(30, report_at(6, 30, TaskState::Running, Some(vec![granted]))));
     assert!(!is_told(&state));
-    state.run(8, at(30, Action::RemoveService(service(20))));
+    state.run(8, at(30, Action::Service(ServiceAction::Remove(service(20)))));
     assert_eq!(news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])), None, "of no service");
 }
 
@@ -239,7 +251,7 @@ fn a_version_that_was_on_its_way_is_held_until_nodes_have_seen_what_came_after()
 fn a_rollback_leaves_the_version_between_with_those_who_have_not_seen_it() {
     let mut state = with_tasks();
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
-    state.run(6, at(30, Action::Rollback(Class::Secret, vec![id(5)])));
+    state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
     assert_eq!(holders_of_2(&state).len(), 2);
     for n in [30, 31, 32] {
         state.run(7, at(30, report_at(6, n, TaskState::Running, Some(vec![held(5, 1)]))));
@@ -252,7 +264,7 @@ fn the_limit_drops_no_version_that_may_be_on_its_way() {
     let mut state = with_tasks();
     let limit = Some(VersionLimit::parse(1).unwrap());
     let update = UpdateObject { id: id(5), expected: None, labels: None, limit };
-    state.run(5, at(30, Action::Update(Class::Secret, update)));
+    state.run(5, at(30, Action::Secret(SecretAction::Update(Class::Secret, update))));
     for number in 2..=4 {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));
     }
@@ -300,11 +312,11 @@ fn only_a_label_that_a_service_follows_keeps_a_version_for_it() {
     for (n, grant) in grants {
         let name = ["blue", "pinned"][usize::from(n - 20)];
         let spec = granting(name, vec![grant]);
-        state.run(4, at(30, Action::CreateService(service(n), Box::new(spec))));
+        state.run(4, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
         let (id, service, node) = (task(n), service(n), node());
         let create =
             TaskChange::Create(NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] });
-        state.run(5, at(30, Action::ChangeTasks(vec![create])));
+        state.run(5, at(30, Action::Service(ServiceAction::ChangeTasks(vec![create]))));
     }
     // The version 3 is current and without the label: then the label moves on to 4.
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
@@ -313,7 +325,7 @@ fn only_a_label_that_a_service_follows_keeps_a_version_for_it() {
     assert_eq!(state.clone().run(9, at(30, destroy(3))), Outcome::Done, "nobody followed it there");
     assert_eq!(holders_of_2(&state), [("blue".to_owned(), 1)]);
     // Of a service that is gone it is not known which label its tasks follow.
-    state.run(9, at(30, Action::RemoveService(service(20))));
+    state.run(9, at(30, Action::Service(ServiceAction::Remove(service(20)))));
     let refused = state.clone().run(10, at(30, destroy(3)));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionHeld { .. })), "{refused:?}");
     state.run(11, at(30, report_at(11, 20, TaskState::Running, Some(vec![held(5, 5)]))));

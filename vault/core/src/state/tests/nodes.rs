@@ -5,21 +5,23 @@ use std::time::{Duration, Instant};
 use coffer_pki::rotation::Generation;
 
 use super::*;
-use crate::command::{Issued, ManagerPlace, NodeUpdate, UseEpoch};
+use crate::cluster::pending_actions::PendingActions;
+use crate::cluster::root::NodeTrust;
+use crate::keys::seal::KeyDigest;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, REMOVED_KEPT_SECS};
-use crate::manager_list::ListedManager;
+use crate::node::manager_list::ListedManager;
+use crate::node::seat::SeatChange;
 use crate::node::{Described, Engine, Machine, Node, NodeStatus};
-use crate::pending_actions::PendingActions;
-use crate::root::NodeTrust;
-use crate::seal::KeyDigest;
-use crate::seat::SeatChange;
+use crate::state::command::{
+    ClusterAction, Issued, KeysAction, ManagerPlace, NodeAction, NodeUpdate, UseEpoch,
+};
 
 pub(super) fn node_id(n: u8) -> NodeId {
     NodeId::from_entropy(entropy(n))
 }
 
 pub(super) fn node(n: u8, role: Role) -> Node {
-    let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
     Node {
         id: node_id(n),
         hostname: format!("host-{n}"),
@@ -32,13 +34,13 @@ pub(super) fn node(n: u8, role: Role) -> Node {
 }
 
 pub(super) fn admit(n: u8, role: Role) -> Action {
-    Action::AdmitNode(Box::new(node(n, role)))
+    Action::Node(NodeAction::Admit(Box::new(node(n, role))))
 }
 
 /// The same with a certificate of some root.
 pub(super) fn admit_by(n: u8, role: Role, issuer: Generation) -> Action {
     let trust = NodeTrust { issuer, ..NodeTrust::default() };
-    Action::AdmitNode(Box::new(Node { trust, ..node(n, role) }))
+    Action::Node(NodeAction::Admit(Box::new(Node { trust, ..node(n, role) })))
 }
 
 pub(super) fn change(n: u8, role: Role) -> NodeUpdate {
@@ -52,14 +54,14 @@ pub(super) fn change(n: u8, role: Role) -> NodeUpdate {
 }
 
 fn seat_change(state: &State, id: NodeId, change: SeatChange) -> Action {
-    Action::ChangeSeat(id, state.node(id).unwrap().raft_id.unwrap(), change)
+    Action::Node(NodeAction::ChangeSeat(id, state.node(id).unwrap().raft_id.unwrap(), change))
 }
 
 /// Applies all three commands of a demotion, at one index.
 pub(in crate::state) fn demote(state: &mut State, index: u64, id: NodeId) {
     let steps = [SeatChange::StartDemotion, SeatChange::FinishDemotion];
     let steps = steps.map(|step| seat_change(state, id, step));
-    let request = Action::UpdateNode(NodeUpdate { id, ..change(0, Role::Worker) });
+    let request = Action::Node(NodeAction::Update(NodeUpdate { id, ..change(0, Role::Worker) }));
     for action in [request].into_iter().chain(steps) {
         assert_eq!(state.run(index, at(30, action)), Outcome::Done);
     }
@@ -72,7 +74,7 @@ pub(super) fn managers(count: u8) -> State {
         state.run(u64::from(n), at(20, admit(n, Role::Manager)));
     }
     let heard = (2..count + 2).map(|n| (node_id(n), NodeStatus::Ready)).collect();
-    state.run(50, at(21, Action::ReportNodes(heard)));
+    state.run(50, at(21, Action::Node(NodeAction::Report(heard))));
     state
 }
 
@@ -93,7 +95,7 @@ fn a_node_is_admitted_once() {
     let again = state.run(8, at(20, admit(3, Role::Manager)));
     assert_eq!(again, Outcome::Created(vec![node_id(3).object()]), "with its key it is the same");
     let other = Node { pins: vec![KeyPin([9; 32])], ..node(3, Role::Manager) };
-    let taken = state.run(9, at(20, Action::AdmitNode(Box::new(other))));
+    let taken = state.run(9, at(20, Action::Node(NodeAction::Admit(Box::new(other)))));
     assert!(matches!(taken, Outcome::Refused(Refusal::NameTaken { .. })), "{taken:?}");
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(7));
 }
@@ -103,7 +105,7 @@ fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
     let mut state = managers(3);
     demote(&mut state, 60, node_id(3));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, None);
-    state.run(61, at(31, Action::UpdateNode(change(3, Role::Manager))));
+    state.run(61, at(31, Action::Node(NodeAction::Update(change(3, Role::Manager)))));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(61));
 }
 
@@ -119,7 +121,7 @@ fn workers_are_not_told_of_a_manager_until_it_is_admitted() {
 
 #[test]
 fn the_last_manager_is_not_demoted() {
-    let demote = |n| at(30, Action::UpdateNode(change(n, Role::Worker)));
+    let demote = |n| at(30, Action::Node(NodeAction::Update(change(n, Role::Worker))));
     assert_eq!(cluster().run(60, demote(2)), Outcome::Refused(Refusal::LastManager));
     let mut two = managers(2);
     assert_eq!(two.run(60, demote(3)), Outcome::Done);
@@ -129,7 +131,7 @@ fn the_last_manager_is_not_demoted() {
 #[test]
 fn a_node_stays_a_manager_until_its_demotion_has_finished() {
     let (mut state, id) = (managers(3), node_id(3));
-    let role = |role| at(30, Action::UpdateNode(change(3, role)));
+    let role = |role| at(30, Action::Node(NodeAction::Update(change(3, role))));
     let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
         .map(|step| at(30, seat_change(&state, id, step)));
     state.run(60, role(Role::Worker));
@@ -139,7 +141,7 @@ fn a_node_stays_a_manager_until_its_demotion_has_finished() {
     assert_eq!(state.run(64, start), Outcome::Done);
     let refused = state.run(65, role(Role::Manager));
     assert_eq!(refused, Outcome::Refused(Refusal::DemotionUnderWay { id }));
-    let refused = state.run(66, at(30, Action::RemoveNode(id, true)));
+    let refused = state.run(66, at(30, Action::Node(NodeAction::Remove(id, true))));
     assert!(matches!(refused, Outcome::Refused(_)), "{refused:?}");
     assert!(state.pending_actions().key_after_loss.is_none() && !state.has_removed(id, 3));
     assert_eq!(state.run(67, finish), Outcome::Done);
@@ -153,12 +155,12 @@ fn what_an_operator_says_of_a_node_is_in_its_record_and_the_rest_stays() {
     let before = state.node(node_id(3)).unwrap().as_ref().clone();
     let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
     let update = |availability, labels| {
-        Action::UpdateNode(NodeUpdate {
+        Action::Node(NodeAction::Update(NodeUpdate {
             role: None,
             availability,
             labels,
             ..change(3, Role::Worker)
-        })
+        }))
     };
     state.run(60, at(30, update(Some(Availability::Drain), None)));
     state.run(61, at(31, update(None, Some(labels.clone()))));
@@ -171,7 +173,7 @@ fn what_an_operator_says_of_a_node_is_in_its_record_and_the_rest_stays() {
 #[test]
 fn a_manager_is_demoted_before_it_is_removed_and_a_ready_node_goes_only_by_force() {
     let mut state = managers(3);
-    let remove = |force| Action::RemoveNode(node_id(3), force);
+    let remove = |force| Action::Node(NodeAction::Remove(node_id(3), force));
     let refused = state.run(60, at(30, remove(true)));
     assert_eq!(refused, Outcome::Refused(Refusal::NodeIsManager { id: node_id(3) }));
     demote(&mut state, 61, node_id(3));
@@ -190,12 +192,12 @@ fn removed_nodes_are_forgotten_once_their_certificates_are_long_ended() {
     for n in [3, 4] {
         state.run(60, at(30, admit(n + 10, Role::Worker)));
     }
-    state.run(61, at(secs(1), Action::RemoveNode(node_id(13), true)));
+    state.run(61, at(secs(1), Action::Node(NodeAction::Remove(node_id(13), true))));
     let end = 2_000_000_000 + 7 * 24 * 3_600;
-    state.run(62, at(secs(end - 1), Action::RemoveNode(node_id(14), true)));
+    state.run(62, at(secs(end - 1), Action::Node(NodeAction::Remove(node_id(14), true))));
     assert!(state.was_removed(node_id(13)));
     state.run(63, at(secs(end), admit(20, Role::Worker)));
-    state.run(64, at(secs(end), Action::RemoveNode(node_id(20), true)));
+    state.run(64, at(secs(end), Action::Node(NodeAction::Remove(node_id(20), true))));
     assert!(!state.was_removed(node_id(13)));
 }
 
@@ -216,7 +218,8 @@ fn very_many_removed_nodes_are_forgotten_at_one_instant_in_bounded_time() {
     let mut remove_one = |index, n, now| {
         state.run(index, at(secs(now), admit(n, Role::Worker)));
         let start = Instant::now();
-        let done = state.run(index + 1, at(secs(now), Action::RemoveNode(node_id(n), true)));
+        let done =
+            state.run(index + 1, at(secs(now), Action::Node(NodeAction::Remove(node_id(n), true))));
         assert_eq!(done, Outcome::Done);
         assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
         state.removed_nodes().count()
@@ -286,7 +289,7 @@ fn what_a_manager_says_of_itself_is_in_its_record() {
         machine: None,
     };
     assert!(!place.is_known_of(state.node(node_id(3)).unwrap()));
-    state.run(60, at(30, Action::PlaceManager(node_id(3), place.clone())));
+    state.run(60, at(30, Action::Node(NodeAction::PlaceManager(node_id(3), place.clone()))));
     let node = state.node(node_id(3)).unwrap();
     assert!(place.is_known_of(node));
     for other in [
@@ -303,7 +306,7 @@ fn what_a_manager_says_of_itself_is_in_its_record() {
     // What changes by itself does not get in the way of what an operator changes.
     let index = node.meta.version_index;
     let place = ManagerPlace { machine: Some(machine), ..place };
-    state.run(61, at(31, Action::PlaceManager(node_id(3), place.clone())));
+    state.run(61, at(31, Action::Node(NodeAction::PlaceManager(node_id(3), place.clone()))));
     let node = state.node(node_id(3)).unwrap();
     assert!(place.is_known_of(node) && node.machine.runs_images);
     assert_eq!(node.meta.version_index, index);
@@ -313,21 +316,26 @@ fn what_a_manager_says_of_itself_is_in_its_record() {
 fn hearing_of_a_node_does_not_make_an_operators_change_stale() {
     let mut state = managers(3);
     let seen = state.node(node_id(3)).unwrap().meta.version_index;
-    state.run(60, at(30, Action::ReportNodes(vec![(node_id(3), NodeStatus::Down)])));
+    state.run(60, at(30, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)]))));
     let update = NodeUpdate { expected: Some(seen), ..change(3, Role::Manager) };
-    assert_eq!(state.run(61, at(31, Action::UpdateNode(update.clone()))), Outcome::Done);
-    let stale = state.run(62, at(32, Action::UpdateNode(update)));
+    assert_eq!(
+        state.run(61, at(31, Action::Node(NodeAction::Update(update.clone())))),
+        Outcome::Done
+    );
+    let stale = state.run(62, at(32, Action::Node(NodeAction::Update(update))));
     assert_eq!(stale, Outcome::Refused(Refusal::OutOfSequence));
 }
 
 #[test]
 fn a_token_is_not_exchanged_for_one_under_an_old_key() {
     let mut state = cluster();
-    state.run(5, at(20, Action::UseEpoch(Epoch(2).into())));
-    let refused = state.run(6, at(21, Action::RotateToken(Role::Worker, sealed())));
+    state.run(5, at(20, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
+    let refused =
+        state.run(6, at(21, Action::Cluster(ClusterAction::RotateToken(Role::Worker, sealed()))));
     assert_eq!(refused, Outcome::Refused(Refusal::OldKey));
     let newer = Sealed { epoch: Epoch(2), ..sealed() };
-    let done = state.run(7, at(22, Action::RotateToken(Role::Worker, newer.clone())));
+    let done = state
+        .run(7, at(22, Action::Cluster(ClusterAction::RotateToken(Role::Worker, newer.clone()))));
     assert_eq!(done, Outcome::Done);
     let cluster = state.cluster().unwrap();
     assert_eq!((&cluster.worker_token, cluster.meta.version_index), (&newer, 7));
@@ -337,27 +345,27 @@ fn a_token_is_not_exchanged_for_one_under_an_old_key() {
 fn a_rotation_is_wanted_once_and_old_epochs_go_when_nothing_needs_them() {
     let mut state = cluster();
     for index in [5, 6] {
-        state.run(index, at(20, Action::WantEpochAfter(Epoch(1))));
+        state.run(index, at(20, Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))));
     }
     assert_eq!(state.wanted_epoch(), Epoch(2), "asked twice, wanted once");
-    state.run(7, at(21, Action::UseEpoch(Epoch(2).into())));
-    state.run(8, at(22, Action::WantEpochAfter(Epoch(2))));
+    state.run(7, at(21, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
+    state.run(8, at(22, Action::Keys(KeysAction::WantEpochAfter(Epoch(2)))));
     assert_eq!(state.wanted_epoch(), Epoch(2), "one at a time");
-    state.run(9, at(23, Action::DropEpochsBefore(Epoch(2))));
+    state.run(9, at(23, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(1), "the tokens are still under the old key");
     let reseal = |kind| Resealed {
         what: SealedAt::Own(kind),
         sealed: Sealed { epoch: Epoch(2), ..sealed() },
     };
-    state.run(10, at(24, Action::Reseal(Kind::OWN.map(reseal).into())));
-    state.run(11, at(25, Action::DropEpochsBefore(Epoch(2))));
+    state.run(10, at(24, Action::Keys(KeysAction::Reseal(Kind::OWN.map(reseal).into()))));
+    state.run(11, at(25, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(2));
 }
 
 #[test]
 fn whoever_is_left_alone_is_the_only_manager_and_the_others_prove_nothing_any_more() {
     let mut state = managers(3);
-    state.run(60, at(30, Action::ForceNewCluster(node_id(3))));
+    state.run(60, at(30, Action::Cluster(ClusterAction::ForceNewCluster(node_id(3)))));
     let managers: Vec<_> = state.managers().map(|node| node.id).collect();
     assert_eq!(managers, [node_id(3)]);
     for n in [2, 4] {
@@ -386,7 +394,11 @@ fn a_node_that_brings_the_cluster_back_is_alone_and_the_others_count_as_removed(
 
 fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
     let digest = Some(KeyDigest([7; 32]));
-    Action::UseEpoch(UseEpoch { epoch: Epoch(epoch), digest, fulfils: fulfils.to_vec() })
+    Action::Keys(KeysAction::UseEpoch(UseEpoch {
+        epoch: Epoch(epoch),
+        digest,
+        fulfils: fulfils.to_vec(),
+    }))
 }
 
 /// Whoever leads by then has to do it: it stands in the state until the very command that does it.
@@ -399,7 +411,7 @@ fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
     let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
     assert_eq!(state.pending_actions(), both);
     // A token that the one that went can open, and a rotation that was under way before it went.
-    state.run(61, at(31, Action::RotateToken(Role::Manager, sealed())));
+    state.run(61, at(31, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed()))));
     state.run(62, at(32, use_epoch(2, &[])));
     assert_eq!((state.pending_actions(), state.epoch()), (both, Epoch(2)));
     let refused = state.run(63, at(33, admit(9, Role::Manager)));
@@ -407,9 +419,15 @@ fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
     assert!(matches!(state.run(64, at(33, admit(8, Role::Worker))), Outcome::Created(_)));
     state.run(65, at(34, use_epoch(4, &[60])));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));
-    state.run(66, at(35, Action::RotateToken(Role::Worker, sealed_under(4))));
+    state.run(
+        66,
+        at(35, Action::Cluster(ClusterAction::RotateToken(Role::Worker, sealed_under(4)))),
+    );
     assert!(state.pending_actions().is_token_due());
-    state.run(67, at(36, Action::RotateToken(Role::Manager, sealed_under(4))));
+    state.run(
+        67,
+        at(36, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed_under(4)))),
+    );
     assert_eq!(state.pending_actions(), root, "the root's key is an operator's to change");
     assert!(matches!(state.run(68, at(37, admit(9, Role::Manager))), Outcome::Created(_)));
 }
@@ -424,7 +442,7 @@ fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothi
     state.run(60, at(30, use_epoch(2, &[])));
     demote(&mut state, 61, node_id(3));
     let other = UseEpoch { epoch: Epoch(2), digest: Some(KeyDigest([8; 32])), fulfils: vec![61] };
-    state.run(62, at(31, Action::UseEpoch(other)));
+    state.run(62, at(31, Action::Keys(KeysAction::UseEpoch(other))));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));
     assert_eq!(state.pending_actions().key_after_loss, Some(61));
 }
@@ -432,7 +450,7 @@ fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothi
 #[test]
 fn whoever_comes_back_alone_exchanges_what_others_may_know() {
     let mut state = managers(3);
-    state.run(60, at(30, Action::ForceNewCluster(node_id(3))));
+    state.run(60, at(30, Action::Cluster(ClusterAction::ForceNewCluster(node_id(3)))));
     assert_eq!(state.pending_actions().key_after_loss, Some(60));
     let restored = managers(3).alone(node(9, Role::Manager));
     assert_eq!(restored.pending_actions().manager_token, Some(50));
@@ -448,10 +466,10 @@ fn a_docker_engine_is_a_worker_for_good() {
     let mut state = managers(2);
     let manager = Node { role: Role::Manager, ..engine(5) };
     let refused = Outcome::Refused(Refusal::NodeIsEngine { id: node_id(5) });
-    assert_eq!(state.run(60, at(22, Action::AdmitNode(Box::new(manager)))), refused);
+    assert_eq!(state.run(60, at(22, Action::Node(NodeAction::Admit(Box::new(manager))))), refused);
     assert!(state.node(node_id(5)).is_none(), "and there is no record of it");
-    state.run(61, at(22, Action::AdmitNode(Box::new(engine(5)))));
-    let promoted = Action::UpdateNode(change(5, Role::Manager));
+    state.run(61, at(22, Action::Node(NodeAction::Admit(Box::new(engine(5))))));
+    let promoted = Action::Node(NodeAction::Update(change(5, Role::Manager)));
     assert_eq!(state.run(62, at(23, promoted)), refused);
     assert_eq!(state.node(node_id(5)).unwrap().role, Role::Worker);
 }
@@ -459,13 +477,13 @@ fn a_docker_engine_is_a_worker_for_good() {
 #[test]
 fn an_engines_record_has_its_latest_request_and_that_of_no_other_node_has_one() {
     let mut state = managers(2);
-    state.run(60, at(22, Action::AdmitNode(Box::new(engine(5)))));
+    state.run(60, at(22, Action::Node(NodeAction::Admit(Box::new(engine(5))))));
     state.run(61, at(22, admit(6, Role::Worker)));
     for (n, expected) in [(5, Some(Engine { request: vec![9] })), (6, None)] {
         let (pin, certificate, role) = (KeyPin([n + 50; 32]), "pem".into(), Role::Worker);
         let issued =
             Issued { pin, certificate, end_secs: 9, role, request: vec![9], issuer: Generation(1) };
-        let renewed = Action::RenewNode(node_id(n), issued, Some(KeyPin([n; 32])));
+        let renewed = Action::Node(NodeAction::Renew(node_id(n), issued, Some(KeyPin([n; 32]))));
         assert_eq!(state.run(62, at(23, renewed)), Outcome::Done);
         assert_eq!(state.node(node_id(n)).unwrap().engine, expected, "{n}");
     }
@@ -480,7 +498,7 @@ fn a_worker_is_ready_once_it_said_what_it_is_and_says_it_again_only_if_it_change
         let (hostname, engine_version) = ("worker".into(), version.into());
         let said =
             Described { hostname, engine_version, level: Level(2), machine: machine.clone() };
-        Action::DescribeNode(node_id(5), Box::new(said))
+        Action::Node(NodeAction::Describe(node_id(5), Box::new(said)))
     };
     let index = state.node(node_id(5)).unwrap().meta.version_index;
     assert_eq!(state.apply(61, at(23, said("1"))).events.len(), 1);
@@ -493,14 +511,14 @@ fn a_worker_is_ready_once_it_said_what_it_is_and_says_it_again_only_if_it_change
     // A manager speaks in another way.
     let said =
         Described { hostname: "x".into(), engine_version: "x".into(), level: Level(1), machine };
-    state.run(64, at(25, Action::DescribeNode(node_id(3), Box::new(said))));
+    state.run(64, at(25, Action::Node(NodeAction::Describe(node_id(3), Box::new(said)))));
     assert_eq!(state.node(node_id(3)).unwrap().hostname, "host-3");
     assert_eq!(
         state.run(
             65,
             at(
                 25,
-                Action::DescribeNode(
+                Action::Node(NodeAction::Describe(
                     node_id(9),
                     Box::new(Described {
                         hostname: String::new(),
@@ -508,7 +526,7 @@ fn a_worker_is_ready_once_it_said_what_it_is_and_says_it_again_only_if_it_change
                         level: Level(1),
                         machine: Machine::default(),
                     })
-                )
+                ))
             )
         ),
         Outcome::Refused(not_found(ObjectKind::Node, node_id(9).object()))

@@ -4,7 +4,7 @@ use coffer_pki::rotation::Generation;
 
 use super::nodes::{admit, node_id};
 use super::*;
-use crate::command::Issued;
+use crate::state::command::{Issued, NodeAction};
 
 #[test]
 fn the_record_allows_the_key_last_seen_and_the_one_issued_after_it() {
@@ -20,7 +20,7 @@ fn the_record_allows_the_key_last_seen_and_the_one_issued_after_it() {
             request: Vec::new(),
             issuer: Generation(1),
         };
-        Action::RenewNode(node_id(3), issued, None)
+        Action::Node(NodeAction::Renew(node_id(3), issued, None))
     };
     for n in [10, 11] {
         assert_eq!(state.run(8, at(20, renew(n, Role::Worker))), Outcome::Done);
@@ -50,7 +50,7 @@ fn the_key_that_a_node_proves_itself_with_outlives_renewals_that_it_never_took_u
             request: Vec::new(),
             issuer: Generation(1),
         };
-        Action::RenewNode(node_id(3), issued, Some(KeyPin([proven; 32])))
+        Action::Node(NodeAction::Renew(node_id(3), issued, Some(KeyPin([proven; 32]))))
     };
     for n in [10, 11, 12] {
         assert_eq!(state.run(8, at(20, renew(3, n))), Outcome::Done);
@@ -69,7 +69,7 @@ fn the_key_that_a_node_proves_itself_with_outlives_renewals_that_it_never_took_u
     assert_eq!(pins(&state), [KeyPin([14; 32])], "the same key again");
 
     assert_eq!(state.run(9, at(20, renew(14, 15))), Outcome::Done);
-    let used = |n| Action::EndFormerKeys(node_id(3), KeyPin([n; 32]));
+    let used = |n| Action::Node(NodeAction::EndFormerKeys(node_id(3), KeyPin([n; 32])));
     assert_eq!(state.run(10, at(20, used(14))), Outcome::Done);
     assert_eq!(pins(&state), [KeyPin([14; 32]), KeyPin([15; 32])], "that is not its newest one");
     assert_eq!(state.run(10, at(20, used(15))), Outcome::Done);

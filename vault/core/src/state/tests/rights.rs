@@ -3,13 +3,16 @@
 use super::nodes::{admit, change, managers, node_id};
 use super::*;
 use crate::access::Caller;
-use crate::command::{Actor, ManagerPlace, NodeUpdate, UpdateService};
+use crate::cluster::join_token::{NewToken, TokenDigest};
+use crate::cluster::{backups, root};
 use crate::id::TokenId;
 use crate::node::{Confirmed, Described};
 use crate::service::RunAs;
 use crate::service::tests::with;
-use crate::token::{NewToken, TokenDigest};
-use crate::{backups, root};
+use crate::state::command::{
+    Actor, ClusterAction, KeysAction, ManagerPlace, NodeAction, NodeUpdate, ServiceAction,
+    UpdateService,
+};
 
 fn by(caller: Caller, action: Action) -> Command {
     let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::NOBODY };
@@ -19,7 +22,14 @@ fn by(caller: Caller, action: Action) -> Command {
 fn token(role: Role) -> Action {
     let (id, digest) = (TokenId::from_entropy(entropy(40)), TokenDigest([2; 32]));
     let (ttl_secs, uses_max, returning) = (None, None, None);
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
+    Action::Cluster(ClusterAction::CreateToken(NewToken {
+        id,
+        role,
+        digest,
+        ttl_secs,
+        uses_max,
+        returning,
+    }))
 }
 
 fn place(state: &State, is_rootless: bool) -> ManagerPlace {
@@ -40,46 +50,50 @@ fn asked_for() -> Vec<(Action, bool)> {
     let id = |n| ServiceId::from_entropy(entropy(n));
     let as_user = || with(spec("api"), |task| task.user = Some(RunAs { uid: 0, gid: 0 }));
     let update = |n, spec: ServiceSpec| {
-        Action::UpdateService(UpdateService { id: id(n), expected: None, spec: Box::new(spec) })
+        Action::Service(ServiceAction::Update(UpdateService {
+            id: id(n),
+            expected: None,
+            spec: Box::new(spec),
+        }))
     };
     let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
     let labelled = NodeUpdate { role: None, labels: Some(labels), ..change(4, Role::Worker) };
     vec![
-        (Action::UpdateNode(change(4, Role::Manager)), true),
-        (Action::UpdateNode(change(3, Role::Worker)), true),
-        (Action::UpdateNode(change(4, Role::Worker)), false),
-        (Action::UpdateNode(labelled), false),
-        (Action::RotateToken(Role::Manager, sealed()), true),
-        (Action::RotateToken(Role::Worker, sealed()), false),
+        (Action::Node(NodeAction::Update(change(4, Role::Manager))), true),
+        (Action::Node(NodeAction::Update(change(3, Role::Worker))), true),
+        (Action::Node(NodeAction::Update(change(4, Role::Worker))), false),
+        (Action::Node(NodeAction::Update(labelled)), false),
+        (Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed())), true),
+        (Action::Cluster(ClusterAction::RotateToken(Role::Worker, sealed())), false),
         (token(Role::Manager), true),
         (token(Role::Worker), false),
-        (Action::RevokeToken(TokenId::from_entropy(entropy(40))), true),
-        (Action::Reenroll(node_id(3), 99), true),
-        (Action::Reenroll(node_id(4), 99), true),
-        (Action::RequestRenewal(node_id(4)), true),
-        (Action::SetAutolock(Some(sealed())), true),
-        (Action::RotateUnlockKey(sealed()), true),
+        (Action::Cluster(ClusterAction::RevokeToken(TokenId::from_entropy(entropy(40)))), true),
+        (Action::Node(NodeAction::Reenroll(node_id(3), 99)), true),
+        (Action::Node(NodeAction::Reenroll(node_id(4), 99)), true),
+        (Action::Node(NodeAction::RequestRenewal(node_id(4))), true),
+        (Action::Keys(KeysAction::SetAutolock(Some(sealed()))), true),
+        (Action::Keys(KeysAction::RotateUnlockKey(sealed())), true),
         (
-            Action::ActivateUnlockKey(crate::cluster::VersionedUnlockKey {
+            Action::Keys(KeysAction::ActivateUnlockKey(crate::cluster::VersionedUnlockKey {
                 version: 1,
                 key: sealed(),
-            }),
+            })),
             true,
         ),
-        (Action::Configure(SettingsChange::default()), true),
-        (Action::Root(root::Step::Abort(1)), true),
-        (Action::Root(root::Step::SignBy(Vec::new())), true),
-        (Action::Backup(backups::Step::Set(None)), true),
-        (Action::CreateService(id(10), Box::new(as_user())), true),
-        (Action::CreateService(id(10), Box::new(spec("db"))), false),
+        (Action::Cluster(ClusterAction::Configure(SettingsChange::default())), true),
+        (Action::Cluster(ClusterAction::Root(root::Step::Abort(1))), true),
+        (Action::Cluster(ClusterAction::Root(root::Step::SignBy(Vec::new()))), true),
+        (Action::Cluster(ClusterAction::Backup(backups::Step::Set(None))), true),
+        (Action::Service(ServiceAction::Create(id(10), Box::new(as_user()))), true),
+        (Action::Service(ServiceAction::Create(id(10), Box::new(spec("db")))), false),
         (update(9, as_user()), true),
         (update(8, spec("web")), true),
-        (Action::RollbackService(id(8), None), true),
-        (Action::RemoveService(id(8)), false),
+        (Action::Service(ServiceAction::Rollback(id(8), None)), true),
+        (Action::Service(ServiceAction::Remove(id(8))), false),
         (create_secret(20, "a"), false),
-        (Action::WantEpochAfter(Epoch(1)), false),
-        (Action::ConfirmNode(node_id(4), Confirmed::default()), false),
-        (Action::RemoveNode(node_id(4), true), false),
+        (Action::Keys(KeysAction::WantEpochAfter(Epoch(1))), false),
+        (Action::Node(NodeAction::Confirm(node_id(4), Confirmed::default())), false),
+        (Action::Node(NodeAction::Remove(node_id(4), true)), false),
     ]
 }
 
@@ -89,7 +103,10 @@ fn with_services(mut state: State) -> State {
     let root = with(spec("web"), |task| task.user = Some(RunAs { uid: 0, gid: 0 }));
     for (n, spec) in [(8, root), (9, spec("api"))] {
         let id = ServiceId::from_entropy(entropy(n));
-        state.run(u64::from(n) + 50, at(24, Action::CreateService(id, Box::new(spec))));
+        state.run(
+            u64::from(n) + 50,
+            at(24, Action::Service(ServiceAction::Create(id, Box::new(spec)))),
+        );
     }
     state
 }
@@ -118,7 +135,7 @@ fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_i
 fn whoever_runs_a_daemon_without_root_is_root_only_where_no_manager_has_it() {
     let place_as = |state: &mut State, index, n, is_rootless| {
         let place = place(state, is_rootless);
-        state.run(index, at(30, Action::PlaceManager(node_id(n), place)));
+        state.run(index, at(30, Action::Node(NodeAction::PlaceManager(node_id(n), place))));
     };
     let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));
@@ -138,7 +155,7 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
     let (hostname, engine_version) = (hostname.to_owned(), "1".to_owned());
     let said = Described { hostname, engine_version, level: Level::FIRST, machine };
-    Action::DescribeNode(node_id(4), Box::new(said))
+    Action::Node(NodeAction::Describe(node_id(4), Box::new(said)))
 }
 
 /// Whether host name, the label `zone` and everything of the worker 4 are confirmed.
@@ -157,7 +174,7 @@ fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays()
     let seen = state.node(node_id(4)).unwrap().said();
     // It calls itself something else while the operator looks.
     state.run(62, at(32, described("db-2", None)));
-    state.run(63, by(Caller::Operator, Action::ConfirmNode(node_id(4), seen)));
+    state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), seen))));
     assert_eq!(confirmed(&state), [false, true, false], "nobody confirmed db-2");
     for (index, said, expected) in [
         (64, described("db-1", None), [true; 3]),
@@ -170,7 +187,7 @@ fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays()
     }
     state.run(68, at(34, described("db-3", None)));
     assert_eq!(confirmed(&state), [false, true, false]);
-    state.run(69, by(Caller::Root, Action::UpdateNode(change(4, Role::Manager))));
+    state.run(69, by(Caller::Root, Action::Node(NodeAction::Update(change(4, Role::Manager)))));
     assert_eq!(confirmed(&state), [true; 3], "root made it a manager");
 }
 

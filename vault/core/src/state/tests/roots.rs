@@ -7,8 +7,8 @@ use ring::rand::SystemRandom;
 
 use super::nodes::{admit, managers, node_id};
 use super::*;
-use crate::command::Issued;
-use crate::root::{Begin, RootRefusal, Roots, Step, Told};
+use crate::cluster::root::{Begin, RootRefusal, Roots, Step, Told};
+use crate::state::command::{ClusterAction, Issued, KeysAction, NodeAction};
 
 const OLD: Generation = Generation(1);
 const NEW: Generation = Generation(2);
@@ -43,7 +43,7 @@ fn begun(id: u64, to: u32) -> Step {
 
 /// Takes a step at a second.
 fn take(state: &mut State, secs: u64, step: Step) -> Outcome {
-    state.run(secs, at(secs * 1_000_000_000, Action::Root(step)))
+    state.run(secs, at(secs * 1_000_000_000, Action::Cluster(ClusterAction::Root(step))))
 }
 
 fn refused(refusal: RootRefusal) -> Outcome {
@@ -112,7 +112,7 @@ fn a_rotation_records_the_new_root_and_what_vouches_for_it() {
     take(&mut state, 61, Step::Abort(1));
     take(&mut state, 62, begun(2, 3));
     assert_eq!(state.cluster().unwrap().roots.lifetime_secs, Some(3_600), "as it was said last");
-    state.run(63, at(63, Action::UseEpoch(Epoch(2).into())));
+    state.run(63, at(63, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     take(&mut state, 64, Step::Abort(2));
     assert_eq!(take(&mut state, 65, begun(3, 4)), Outcome::Refused(Refusal::OldKey));
 }
@@ -153,7 +153,7 @@ fn a_node_renews_when_it_is_asked_to_or_nobody_trusts_what_it_has() {
         let (pin, certificate, request) = (KeyPin([33; 32]), "pem 3".into(), Vec::new());
         let (end_secs, role) = (9, Role::Manager);
         let issued = Issued { pin, certificate, end_secs, role, request, issuer };
-        Action::RenewNode(node_id(3), issued, None)
+        Action::Node(NodeAction::Renew(node_id(3), issued, None))
     };
     let by_old = state.run(63, at(63, renew(OLD)));
     assert_eq!(by_old, refused(RootRefusal::Signer), "that one signs no more");
@@ -166,7 +166,7 @@ fn a_node_renews_when_it_is_asked_to_or_nobody_trusts_what_it_has() {
 #[test]
 fn whoever_leads_is_asked_last_and_who_is_silent_is_not_waited_for() {
     let mut state = rotating(Phase::Reissuing);
-    let heard = |n, status| Action::ReportNodes(vec![(node_id(n), status)]);
+    let heard = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
     state.run(62, at(62, heard(5, NodeStatus::Ready)));
     let next = |state: &State, leader: Option<u8>, secs| {
         let outlook = state.root_outlook(leader.map(node_id), secs).unwrap();
@@ -213,10 +213,12 @@ fn a_root_that_was_taken_back_or_given_away_is_refused_for_ever() {
         (Manner::Careful, ended.clone(), NEW, 1, vec![]),
         (Manner::Compromised, ended, NEW, 1, vec![old_pin]),
     ] {
-        let Action::CreateCluster(mut first) = create_cluster() else { unreachable!() };
+        let Action::Cluster(ClusterAction::Create(mut first)) = create_cluster() else {
+            unreachable!()
+        };
         first.cluster.root_certificate.clone_from(&old);
         let mut state = State::default();
-        state.run(1, at(10, Action::CreateCluster(first)));
+        state.run(1, at(10, Action::Cluster(ClusterAction::Create(first))));
         let (certificate, link) = (new.clone(), String::new());
         let first = Begin { manner, certificate, link, ..begin(1, 2) };
         assert_eq!(take(&mut state, 2, Step::Begin(Box::new(first))), Outcome::Done);

@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::assignment::{self, ValueKey};
-use crate::command::{NewTask, TaskChange, Turn, UpdateService};
 use crate::id::TaskId;
 use crate::limits::FORMER_SPECS_MAX;
+use crate::service::assignment::{self, ValueKey};
+use crate::service::task::Held;
 use crate::service::tests::with;
 use crate::service::{Follow, Service};
-use crate::task::Held;
+use crate::state::command::{
+    NewTask, SecretAction, ServiceAction, TaskChange, Turn, UpdateService,
+};
 
 fn service_id() -> ServiceId {
     ServiceId::from_entropy(entropy(20))
@@ -24,15 +26,20 @@ fn with_service(follow: Follow) -> State {
     let mut state = with_secret();
     let spec = granting("web", vec![grant(id(5), "a", "x")]);
     let spec = Box::new(with(spec, |task| task.follow = follow));
-    state.run(3, at(30, Action::CreateService(service_id(), spec)));
+    state.run(3, at(30, Action::Service(ServiceAction::Create(service_id(), spec))));
     let (id, node) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(2)));
     let new = NewTask { id, service: service_id(), slot: 1, node, attempt: 0, beside: vec![] };
-    state.run(4, at(30, Action::ChangeTasks(vec![TaskChange::Create(new)])));
+    state
+        .run(4, at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))));
     state
 }
 
 fn update(expected: Option<u64>, spec: ServiceSpec) -> Action {
-    Action::UpdateService(UpdateService { id: service_id(), expected, spec: Box::new(spec) })
+    Action::Service(ServiceAction::Update(UpdateService {
+        id: service_id(),
+        expected,
+        spec: Box::new(spec),
+    }))
 }
 
 #[test]
@@ -74,9 +81,13 @@ fn a_rollback_that_needs_what_is_gone_is_refused_and_the_service_can_still_be_ch
     let task = state.tasks().iter().next().unwrap();
     assert_eq!(state.task_spec(task).unwrap().grants.len(), 1, "it runs by what it was made for");
     assert_eq!(task.held, [held]);
-    assert_eq!(state.run(6, at(40, Action::Remove(Class::Secret, id(5)))), Outcome::Done);
+    assert_eq!(
+        state.run(6, at(40, Action::Secret(SecretAction::Remove(Class::Secret, id(5))))),
+        Outcome::Done
+    );
     let before = service(&state).clone();
-    let refused = state.run(7, at(40, Action::RollbackService(service_id(), None)));
+    let refused =
+        state.run(7, at(40, Action::Service(ServiceAction::Rollback(service_id(), None))));
     let names = vec!["a".to_owned()];
     assert_eq!(refused, Outcome::Refused(Refusal::GrantedSecretsMissing { names }));
     assert_eq!(service(&state), &before);
@@ -106,7 +117,7 @@ fn a_task_gets_new_versions_while_it_is_to_run_and_its_service_grants_them() {
             let (kept, begun) = ((vec![None], 5), (vec![Some(1).filter(|_| !is_running)], 5));
             let mut stopped = state.clone();
             let stop = TaskChange::Desire(task, TaskState::Shutdown);
-            stopped.run(6, at(40, Action::ChangeTasks(vec![stop])));
+            stopped.run(6, at(40, Action::Service(ServiceAction::ChangeTasks(vec![stop]))));
             assert_eq!(versions(&stopped), kept, "it is being stopped");
             let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
             state.run(6, at(40, update(None, bare)));
@@ -129,7 +140,7 @@ fn a_node_is_told_of_its_own_tasks_and_of_what_they_need_alone() {
     assert!(now != told && now[&task].is_told_by(&told[&task]), "that is the node's own word");
     let status = TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&ran(&state, task)) };
     let ended = TaskReport { task, status, held: None, seen: 0 };
-    state.run(5, at(40, Action::ReportTasks(node, vec![ended])));
+    state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![ended]))));
     let ended = &state.assignments(node)[&task];
     assert_eq!((&ended.spec, ended.values().count()), (&None, 0), "it needs nothing any more");
     assert!(!ended.is_told_by(&told[&task]));
@@ -143,7 +154,10 @@ fn running(task: TaskId) -> Action {
     let (state, at) = (TaskState::Running, Timestamp::default());
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let node = NodeId::from_entropy(entropy(2));
-    Action::ReportTasks(node, vec![TaskReport { task, status, held: None, seen: 0 }])
+    Action::Service(ServiceAction::ReportTasks(
+        node,
+        vec![TaskReport { task, status, held: None, seen: 0 }],
+    ))
 }
 
 #[test]
@@ -152,7 +166,7 @@ fn who_has_not_seen_that_the_managers_went_back_is_refused() {
     let broken = with(service(&state).spec.clone(), |task| task.command = vec!["false".into()]);
     state.run(5, at(40, update(None, broken.clone())));
     let back = TaskChange::Turn(service_id(), 5, Turn::GoBack(TaskId::from_entropy(entropy(30))));
-    state.run(6, at(50, Action::ChangeTasks(vec![back])));
+    state.run(6, at(50, Action::Service(ServiceAction::ChangeTasks(vec![back]))));
     assert_eq!(service(&state).spec.task.command, ["true"]);
     assert_eq!(service(&state).previous, None, "they go back once");
     let stale = state.run(7, at(60, update(Some(5), broken.clone())));
@@ -180,7 +194,7 @@ fn a_rollback_by_hand_is_a_change_like_any_other() {
     let mut state = with_service(Follow::default());
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare)));
-    state.run(6, at(50, Action::RollbackService(service_id(), Some(5))));
+    state.run(6, at(50, Action::Service(ServiceAction::Rollback(service_id(), Some(5)))));
     let (created_at, updated_at) = (Timestamp::from_nanos(30), Timestamp::from_nanos(50));
     assert_eq!(service(&state).meta, Meta { version_index: 6, created_at, updated_at });
 }
@@ -215,7 +229,10 @@ fn of_what_tasks_were_the_newest_are_known_up_to_a_bound() {
         let (id, slot) = (TaskId::from_entropy(entropy(n + 30)), u64::from(n) + 1);
         let (service, node) = (service_id(), NodeId::from_entropy(entropy(2)));
         let new = NewTask { id, service, slot, node, attempt: 0, beside: vec![] };
-        state.run(index + 1, at(40, Action::ChangeTasks(vec![TaskChange::Create(new)])));
+        state.run(
+            index + 1,
+            at(40, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)]))),
+        );
     }
     let former = &service(&state).former;
     assert_eq!((former.len(), former.first_key_value().unwrap().0), (FORMER_SPECS_MAX, &20));

@@ -3,12 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Issued, NodeUpdate};
+use crate::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Node;
-use crate::table::LookupError;
-use crate::token::{NewToken, Standing, Token, TokenDigest};
+use crate::state::command::{ClusterAction, Issued, NodeAction, NodeUpdate};
+use crate::state::table::LookupError;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -27,11 +27,18 @@ fn digest(n: u16) -> TokenDigest {
 fn new(n: u16, role: Role, ttl_secs: Option<u64>, uses_max: Option<u32>) -> Action {
     let (id, digest) = (token_id(n), digest(n));
     let returning = None;
-    Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
+    Action::Cluster(ClusterAction::CreateToken(NewToken {
+        id,
+        role,
+        digest,
+        ttl_secs,
+        uses_max,
+        returning,
+    }))
 }
 
 fn node(n: u16, role: Role) -> Node {
-    let Action::CreateCluster(first) = create_cluster() else { unreachable!() };
+    let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else { unreachable!() };
     let mut drawn = [9; ENTROPY_BYTES];
     drawn[8..10].copy_from_slice(&n.to_le_bytes());
     let mut pin = [7; 32];
@@ -41,7 +48,10 @@ fn node(n: u16, role: Role) -> Node {
 
 /// That node joins with that token.
 fn join(n: u16, role: Role, token: u16) -> Action {
-    Action::AdmitNode(Box::new(Node { token: Some(token_id(token)), ..node(n, role) }))
+    Action::Node(NodeAction::Admit(Box::new(Node {
+        token: Some(token_id(token)),
+        ..node(n, role)
+    })))
 }
 
 fn joined(n: u16) -> Outcome {
@@ -102,7 +112,7 @@ fn the_same_key_with_the_same_token_is_the_same_node_and_one_use() {
         token: Some(token_id(1)),
         ..node(1, Role::Manager)
     };
-    let applied = state.apply(4, at(30, Action::AdmitNode(Box::new(again))));
+    let applied = state.apply(4, at(30, Action::Node(NodeAction::Admit(Box::new(again)))));
     assert_eq!(applied.outcome, joined(1));
     assert_eq!(applied.events, []);
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
@@ -115,7 +125,7 @@ fn a_key_of_another_node_joins_with_no_other_token_and_renews_nobody() {
     state.run(3, at(30, new(2, Role::Manager, None, None)));
     assert_eq!(state.run(4, at(30, join(1, Role::Manager, 1))), joined(1));
     let before = state.node(node(1, Role::Manager).id).cloned();
-    let standing = Action::AdmitNode(Box::new(node(1, Role::Manager)));
+    let standing = Action::Node(NodeAction::Admit(Box::new(node(1, Role::Manager))));
     for action in [join(1, Role::Manager, 2), join(1, Role::Worker, 1), standing] {
         assert_eq!(state.run(5, at(30, action)), Outcome::Refused(Refusal::KeyTaken));
     }
@@ -131,7 +141,8 @@ fn a_key_of_another_node_joins_with_no_other_token_and_renews_nobody() {
         issuer: coffer_pki::rotation::Generation(1),
     };
     let other = node(2, Role::Manager);
-    let renewed = state.run(7, at(30, Action::RenewNode(other.id, issued, Some(other.pins[0]))));
+    let renewed = state
+        .run(7, at(30, Action::Node(NodeAction::Renew(other.id, issued, Some(other.pins[0])))));
     assert_eq!(renewed, Outcome::Refused(Refusal::KeyTaken));
 }
 
@@ -150,16 +161,16 @@ fn a_token_lets_nobody_in_as_something_else() {
 fn a_token_that_is_revoked_lets_nobody_in_and_whom_it_let_in_stays() {
     let mut state = with_token(None, None);
     state.run(3, at(30, join(1, Role::Manager, 1)));
-    let applied = state.apply(4, at(40, Action::RevokeToken(token_id(1))));
+    let applied = state.apply(4, at(40, Action::Cluster(ClusterAction::RevokeToken(token_id(1)))));
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 1));
     assert_eq!(applied.events[0].name.as_ref(), "manager", "what it let in");
     let refused = state.run(5, at(50, join(2, Role::Manager, 1)));
     assert_eq!(refused, worthless(1, Standing::Revoked));
     assert!(state.node(node(1, Role::Manager).id).is_some());
-    let applied = state.apply(6, at(60, Action::RevokeToken(token_id(1))));
+    let applied = state.apply(6, at(60, Action::Cluster(ClusterAction::RevokeToken(token_id(1)))));
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 0));
     assert_eq!(token(&state, 1).revoked_at, Some(Timestamp::from_nanos(40)));
-    let missing = state.run(7, at(60, Action::RevokeToken(token_id(2))));
+    let missing = state.run(7, at(60, Action::Cluster(ClusterAction::RevokeToken(token_id(2)))));
     let not_found =
         Refusal::NotFound { kind: ObjectKind::Token, reference: token_id(2).to_string() };
     assert_eq!(missing, Outcome::Refused(not_found));
@@ -176,7 +187,10 @@ fn whoever_knew_the_tokens_of_managers_cannot_come_back_by_them() {
     nodes::demote(&mut demoted, 5, id);
     assert_eq!(revoked(&demoted), [true, false], "a demotion");
     let mut alone = state.clone();
-    alone.run(5, at(50, Action::ForceNewCluster(NodeId::from_entropy(entropy(2)))));
+    alone.run(
+        5,
+        at(50, Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy(entropy(2))))),
+    );
     assert_eq!(revoked(&alone), [true, false], "a forced cluster");
     let own = state.node(id).unwrap().as_ref().clone();
     assert_eq!(revoked(&state.alone(own)), [true, true], "what was restored");
@@ -190,7 +204,7 @@ fn a_refused_join_spends_nothing() {
         token: Some(token_id(1)),
         ..node(1, Role::Manager)
     };
-    let refused = state.run(3, at(30, Action::AdmitNode(Box::new(taken))));
+    let refused = state.run(3, at(30, Action::Node(NodeAction::Admit(Box::new(taken)))));
     assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     assert_eq!(token(&state, 1).uses, 0);
 }
@@ -213,7 +227,7 @@ fn tokens_are_bounded_and_those_that_ended_make_room() {
     assert!(matches!(made, Outcome::Created(_)), "{made:?}");
     let is_kept = |state: &State, n| state.tokens().get(token_id(n)).is_some();
     assert_eq!([0, 1, 2].map(|n| is_kept(&state, n)), [false, true, true]);
-    state.run(5, at(13 * SECOND, Action::RevokeToken(token_id(2))));
+    state.run(5, at(13 * SECOND, Action::Cluster(ClusterAction::RevokeToken(token_id(2)))));
     let much_later = (TOKENS_KEPT_SECS + 13) * SECOND;
     state.run(6, at(much_later, new(max + 1, Role::Worker, None, None)));
     assert_eq!(
@@ -230,7 +244,14 @@ fn a_token_is_made_once_and_found_by_its_id_or_how_that_begins() {
         let (id, digest) = (token_id(2), digest(1));
         let (role, ttl_secs, uses_max) = (Role::Worker, None, None);
         let returning = None;
-        Action::CreateToken(NewToken { id, role, digest, ttl_secs, uses_max, returning })
+        Action::Cluster(ClusterAction::CreateToken(NewToken {
+            id,
+            role,
+            digest,
+            ttl_secs,
+            uses_max,
+            returning,
+        }))
     }] {
         let refused = state.run(3, at(30, again));
         assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
@@ -287,12 +308,12 @@ fn action(state: &State, step: &Step) -> Action {
             let role = if is_manager { Role::Manager } else { Role::Worker };
             new(n, role, ttl.map(u64::from), uses.map(u32::from))
         }
-        Step::Revoke(n) => Action::RevokeToken(token_id(n)),
+        Step::Revoke(n) => Action::Cluster(ClusterAction::RevokeToken(token_id(n))),
         Step::Join(n, key, by) => {
             let role = by.and_then(|by| state.tokens().get(token_id(by))).map(|token| token.role);
             let node = node(n, role.unwrap_or(Role::Worker));
             let (token, pins) = (by.map(token_id), vec![pin(key)]);
-            Action::AdmitNode(Box::new(Node { pins, token, ..node }))
+            Action::Node(NodeAction::Admit(Box::new(Node { pins, token, ..node })))
         }
         Step::Renew(n, old, new) => {
             let id = node(n, Role::Worker).id;
@@ -306,13 +327,19 @@ fn action(state: &State, step: &Step) -> Action {
                 request: Vec::new(),
                 issuer: coffer_pki::rotation::Generation(1),
             };
-            Action::RenewNode(id, issued, Some(pin(old)))
+            Action::Node(NodeAction::Renew(id, issued, Some(pin(old))))
         }
-        Step::Remove(n) => Action::RemoveNode(node(n, Role::Worker).id, true),
+        Step::Remove(n) => Action::Node(NodeAction::Remove(node(n, Role::Worker).id, true)),
         Step::Demote(n) => {
             let (id, role) = (node(n, Role::Worker).id, Some(Role::Worker));
             let (expected, availability, labels) = (None, None, None);
-            Action::UpdateNode(NodeUpdate { id, expected, role, availability, labels })
+            Action::Node(NodeAction::Update(NodeUpdate {
+                id,
+                expected,
+                role,
+                availability,
+                labels,
+            }))
         }
     }
 }

@@ -3,13 +3,13 @@
 use super::held::{held, service, task};
 use super::nodes::{managers, node_id};
 use super::*;
-use crate::command::NewTask;
 use crate::labels::Labels;
 use crate::node::NodeStatus;
-use crate::state::Lag;
-use crate::volume::{
+use crate::service::volume::{
     Consumer, HolderKind, OnRotation, Restart, VOLUME_LABEL, VolumeReport, VolumeUse,
 };
+use crate::state::Lag;
+use crate::state::command::{NewTask, NodeAction, ServiceAction};
 
 fn run(state: &mut State, action: Action) -> Outcome {
     state.run(state.index() + 1, at(30, action))
@@ -22,13 +22,13 @@ fn rotated() -> State {
     let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
     let spec =
         ServiceSpec { labels, replicas: 2, ..granting("shop", vec![grant(id(5), "a", "x")]) };
-    run(&mut state, Action::CreateService(service(20), Box::new(spec)));
+    run(&mut state, Action::Service(ServiceAction::Create(service(20), Box::new(spec))));
     let create = |n: u8| {
         let (id, service, node) = (task(n), service(20), node_id(n));
         let slot = u64::from(n) - 1;
         TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
     };
-    run(&mut state, Action::ChangeTasks(vec![create(2), create(3)]));
+    run(&mut state, Action::Service(ServiceAction::ChangeTasks(vec![create(2), create(3)])));
     run(&mut state, rotate(vec![new_version(5, 2)]));
     state
 }
@@ -40,7 +40,7 @@ fn report(state: &mut State, node: u8, shown: u32, restart: Restart) -> bool {
     let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
     let volumes = vec![VolumeUse { volume, shown, consumers: vec![unit], restart }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
-    run(state, Action::ReportVolumes(node_id(node), Box::new(report)));
+    run(state, Action::Service(ServiceAction::ReportVolumes(node_id(node), Box::new(report))));
     state.restart_turns(node_id(node)) == ["shop"]
 }
 
@@ -63,7 +63,7 @@ fn one_node_restarts_at_a_time_and_only_with_the_newest_versions() {
 fn a_dead_node_loses_its_turn_but_still_holds_its_versions() {
     let state = &mut rotated();
     assert!(report(state, 3, 2, Restart::Wanted));
-    run(state, Action::ReportNodes(vec![(node_id(3), NodeStatus::Down)]));
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
     assert_eq!(lags(state), [Some(Lag::NodeDown)]);
     assert!(report(state, 2, 2, Restart::Wanted));
 }
@@ -107,12 +107,12 @@ fn a_volume_lags_until_its_node_has_listed_its_containers() {
     };
     let running =
         TaskReport { task: task(2), status, held: Some(vec![held(5, 2)]), seen: state.index() };
-    run(state, Action::ReportTasks(node_id(2), vec![running]));
+    run(state, Action::Service(ServiceAction::ReportTasks(node_id(2), vec![running])));
     for (shown, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
         let (volume, shown) = ("shop".to_owned(), vec![held(5, shown)]);
         let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
         let report = VolumeReport { volumes, ..VolumeReport::default() };
-        run(state, Action::ReportVolumes(node_id(2), Box::new(report)));
+        run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
         assert_eq!(state.holdings(state.any_value(id(5)).unwrap())[0].lag, lag);
     }
 }
@@ -123,7 +123,7 @@ fn a_silent_engine_matters_only_for_what_was_mounted_on_its_node() {
     let (volume, shown) = ("shop".to_owned(), vec![held(5, 2)]);
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, blind_spot: "silent".into(), ..VolumeReport::default() };
-    run(state, Action::ReportVolumes(node_id(2), Box::new(report)));
+    run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
     let spots = |n| state.holder_blind_spots([node_id(2)].into(), |one| one.has(id(n)));
     assert_eq!([spots(5).len(), spots(6).len()], [1, 0]);
 }
@@ -136,6 +136,6 @@ fn a_canary_goes_to_a_running_node_with_a_consumer() {
     assert_eq!(first(state), [node_id(least)]);
     report(state, other, 2, Restart::Idle);
     assert_eq!(first(state), [node_id(other)]);
-    run(state, Action::ReportNodes(vec![(node_id(other), NodeStatus::Down)]));
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(other), NodeStatus::Down)])));
     assert_eq!(first(state), [node_id(least)]);
 }

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use coffer_core::keys::seal::{Epoch, KeyDigest};
 use coffer_core::limits::FORWARD_MS_MAX;
-use coffer_core::seal::{Epoch, KeyDigest};
 use coffer_storage::keys::KeyChangeError;
 use tokio::time::timeout;
 

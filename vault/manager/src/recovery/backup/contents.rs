@@ -4,9 +4,9 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use coffer_core::cluster::Cluster;
-use coffer_core::seal::{self, SealContext, Sealed};
+use coffer_core::keys::seal::{self, SealContext, Sealed};
+use coffer_core::secret::Class;
 use coffer_core::state::State;
-use coffer_core::versioned::Class;
 use coffer_os::clock;
 use coffer_raft::{CodecError, IncompleteError, View, ViewReader};
 use coffer_storage::keyring::{Keyring, KeyringError};

@@ -1,7 +1,7 @@
 //! Requests for a role, and their steps.
 
 use coffer_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
-use coffer_core::attribution::Note;
+use coffer_core::audit::attribution::Note;
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored::{self, access_request_step};

@@ -4,8 +4,9 @@ use coffer_core::access::{
     AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
     Names, Policy, RefusalKind, RequestStep, Role, Step, SubjectName, Verdict, Wanted,
 };
-use coffer_core::attribution::Note;
+use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::ApiRoot;
+use coffer_core::state::command::{ClusterAction, SecretAction};
 use coffer_pki::public::KeyDigest as SessionKey;
 use coffer_pki::ssh::Fingerprint;
 
@@ -43,11 +44,14 @@ fn steps() -> Vec<(&'static str, Action)> {
         ("access-logout", Step::Logout(SessionKey::from_bytes([9; 32]))),
         ("access-remove", Step::Remove(group)),
     ];
-    let root = Action::SetApiRoot(
+    let root = Action::Cluster(ClusterAction::SetApiRoot(
         ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former: true },
         false,
-    );
-    let others = [("access-api-root", root), ("access-read", Action::Read(vec![(id, 3)]))];
+    ));
+    let others = [
+        ("access-api-root", root),
+        ("access-read", Action::Secret(SecretAction::Read(vec![(id, 3)]))),
+    ];
     steps.into_iter().map(|(name, step)| (name, Action::Access(step))).chain(others).collect()
 }
 
@@ -69,7 +73,7 @@ fn every_step_reads_as_it_was_written_and_is_written_as_it_always_was() {
 #[test]
 fn a_policy_comes_back_from_a_snapshot_as_it_was() {
     let mut state = State::default();
-    let created = Action::CreateCluster(Box::new(create_cluster()));
+    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in
         (1..).zip([created].into_iter().chain(steps().into_iter().map(|step| step.1)))
     {

@@ -1,5 +1,7 @@
 //! Who asked for a command, as the log keeps it.
 
+use coffer_core::state::command::KeysAction;
+
 use super::*;
 
 #[test]
@@ -12,7 +14,8 @@ fn what_a_caller_is_goes_with_the_command_and_who_is_not_known_is_nobody() {
         .chain([(Some(Caller::Manager), None)])
     {
         let actor = Actor { uid: 1000, pid: 77, call: 20, caller, ..Actor::NOBODY };
-        let (at, action) = (Timestamp::from_nanos(1), Action::UseEpoch(Epoch(2).into()));
+        let (at, action) =
+            (Timestamp::from_nanos(1), Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
         let command = Command { at, request: None, actor: Some(actor), action };
         let stored = command::to_stored(&command);
         let read = command::from_stored(stored, Level::known()).unwrap();

@@ -1,7 +1,8 @@
 //! What came to clusters after their first form.
 
-use coffer_core::seat::{Demotion, SeatChange};
-use coffer_core::settings::SettingsChange;
+use coffer_core::cluster::settings::SettingsChange;
+use coffer_core::node::seat::{Demotion, SeatChange};
+use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
 
 use super::*;
 
@@ -62,10 +63,10 @@ fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
     let epoch = Epoch(9);
     let key = Sealed { epoch, ..sealed(12) };
     let actions = [
-        Action::UseEpoch(UseEpoch { epoch, ..use_key() }),
-        Action::SetAutolock(Some(key.clone())),
-        Action::ActivateUnlockKey(VersionedUnlockKey { version: 1, key }),
-        Action::ForceNewCluster(NodeId::from_entropy([2; 17])),
+        Action::Keys(KeysAction::UseEpoch(UseEpoch { epoch, ..use_key() })),
+        Action::Keys(KeysAction::SetAutolock(Some(key.clone()))),
+        Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey { version: 1, key })),
+        Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy([2; 17]))),
     ];
     for (index, action) in (49..).zip(actions) {
         let at = Timestamp::from_nanos(index);
@@ -98,7 +99,8 @@ fn seats_and_their_changes_round_trip() {
         SeatChange::FinishDemotion,
         SeatChange::SeeRemoval(9),
     ];
-    let changes = changes.map(|change| Action::ChangeSeat(whole_node().id, 7, change));
+    let changes =
+        changes.map(|change| Action::Node(NodeAction::ChangeSeat(whole_node().id, 7, change)));
     let seated = [Demotion::Requested, Demotion::Started].map(|demotion| {
         let seat = Seat {
             peer_key: Some(old),
@@ -108,7 +110,7 @@ fn seats_and_their_changes_round_trip() {
             demotion: Some(demotion),
             unseen_removal: Some(9),
         };
-        Action::AdmitNode(Box::new(Node { seat, ..whole_node() }))
+        Action::Node(NodeAction::Admit(Box::new(Node { seat, ..whole_node() })))
     });
     for payload in changes.into_iter().chain(seated).map(payload) {
         assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);

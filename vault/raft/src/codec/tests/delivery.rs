@@ -1,7 +1,10 @@
 //! The commands that end canaries and report volumes.
 
-use coffer_core::canary::{Decision, Failure};
-use coffer_core::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
+use coffer_core::secret::canary::{Decision, Failure};
+use coffer_core::service::volume::{
+    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+};
+use coffer_core::state::command::{SecretAction, ServiceAction};
 
 use super::{Action, Class, NodeId, ObjectId, held};
 
@@ -32,13 +35,17 @@ fn report() -> VolumeReport {
 pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let end = |failure| {
         let targets = vec![(ObjectId::from_entropy([4; 17]), 2)];
-        Action::EndCanary(Box::new(Decision { class: Class::Config, targets, failure }))
+        Action::Secret(SecretAction::EndCanary(Box::new(Decision {
+            class: Class::Config,
+            targets,
+            failure,
+        })))
     };
     let failure = Failure { service: "web".into(), reason: "it exited".into() };
     let node = NodeId::from_entropy([2; 17]);
     vec![
         ("canary-passed", end(None)),
         ("canary-failed", end(Some(failure))),
-        ("report-volumes", Action::ReportVolumes(node, Box::new(report()))),
+        ("report-volumes", Action::Service(ServiceAction::ReportVolumes(node, Box::new(report())))),
     ]
 }

@@ -1,6 +1,7 @@
 //! The root's rotation: its commands, and what stands of it in clusters and nodes.
 
-use coffer_core::root::{Begin, Change, RootRefusal, Step};
+use coffer_core::cluster::root::{Begin, Change, RootRefusal, Step};
+use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
 use coffer_pki::rotation::{Ack, Manner, Options, Phase, Rotation};
 use coffer_pki::url::HttpsUrl;
 
@@ -45,11 +46,12 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("finish-root", Step::Finish(7, Phase::Retiring, tokens)),
         ("finish-root-back", Step::Finish(7, Phase::Withdrawing, None)),
     ];
-    let steps = steps.into_iter().map(|(name, step)| (name, Action::Root(step)));
+    let steps =
+        steps.into_iter().map(|(name, step)| (name, Action::Cluster(ClusterAction::Root(step))));
     let others = [
-        ("configure", Action::Configure(cluster::settings())),
-        ("reseal-root", Action::Reseal(vec![resealed])),
-        ("renew-node-root", Action::RenewNode(node, renewed, None)),
+        ("configure", Action::Cluster(ClusterAction::Configure(cluster::settings()))),
+        ("reseal-root", Action::Keys(KeysAction::Reseal(vec![resealed]))),
+        ("renew-node-root", Action::Node(NodeAction::Renew(node, renewed, None))),
     ];
     steps.chain(others).collect()
 }

@@ -1,15 +1,15 @@
 //! Services.
 
-use coffer_core::command::{Turn, UpdateService};
 use coffer_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
 use coffer_core::name::{Target, VariableName};
+use coffer_core::service::task::{Claim, ContainerStatus};
 use coffer_core::service::{
     Attachment, Cause, ContainerOptions, Delivery, DnsConfig, FailureAction, Follow, Health,
     Hostname, Image, ImageRef, ImageUser, Limits, LogDriver, Mount, Network, Order, Platform, Port,
     Privileges, Progress, Protocol, Purpose, Reserved, RestartCondition, RunAs, Service, Signal,
     Source, Stop, Ulimit, Update, Volume, Workdir,
 };
-use coffer_core::task::{Claim, ContainerStatus};
+use coffer_core::state::command::{ServiceAction, Turn, UpdateService};
 
 use super::*;
 
@@ -178,19 +178,43 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id)];
     turns.extend([Turn::Begin, Turn::Finish, Turn::Pause(id), Turn::GoBack(id)].map(turn));
     vec![
-        ("create-service-whole", Action::CreateService(service, Box::new(whole_spec()))),
-        ("create-service-newest", Action::CreateService(service, Box::new(newest_spec()))),
-        ("create-service-variable", Action::CreateService(service, Box::new(variable_spec()))),
-        ("create-service-directories", Action::CreateService(service, Box::new(directory_spec()))),
-        ("create-service-image", Action::CreateService(service, Box::new(image_spec()))),
-        ("create-service-setup", Action::CreateService(service, Box::new(spec_with_options()))),
-        ("create-service-limits", Action::CreateService(service, Box::new(limited_spec()))),
-        ("create-service-job", Action::CreateService(service, Box::new(job))),
-        ("create-service-networks", Action::CreateService(service, Box::new(networked_spec()))),
-        ("report-container", Action::ReportTasks(node, vec![report])),
-        ("change-tasks-beside", Action::ChangeTasks(turns)),
-        ("update-service", Action::UpdateService(update)),
-        ("rollback-service", Action::RollbackService(service, None)),
+        (
+            "create-service-whole",
+            Action::Service(ServiceAction::Create(service, Box::new(whole_spec()))),
+        ),
+        (
+            "create-service-newest",
+            Action::Service(ServiceAction::Create(service, Box::new(newest_spec()))),
+        ),
+        (
+            "create-service-variable",
+            Action::Service(ServiceAction::Create(service, Box::new(variable_spec()))),
+        ),
+        (
+            "create-service-directories",
+            Action::Service(ServiceAction::Create(service, Box::new(directory_spec()))),
+        ),
+        (
+            "create-service-image",
+            Action::Service(ServiceAction::Create(service, Box::new(image_spec()))),
+        ),
+        (
+            "create-service-setup",
+            Action::Service(ServiceAction::Create(service, Box::new(spec_with_options()))),
+        ),
+        (
+            "create-service-limits",
+            Action::Service(ServiceAction::Create(service, Box::new(limited_spec()))),
+        ),
+        ("create-service-job", Action::Service(ServiceAction::Create(service, Box::new(job)))),
+        (
+            "create-service-networks",
+            Action::Service(ServiceAction::Create(service, Box::new(networked_spec()))),
+        ),
+        ("report-container", Action::Service(ServiceAction::ReportTasks(node, vec![report]))),
+        ("change-tasks-beside", Action::Service(ServiceAction::ChangeTasks(turns))),
+        ("update-service", Action::Service(ServiceAction::Update(update))),
+        ("rollback-service", Action::Service(ServiceAction::Rollback(service, None))),
     ]
 }
 

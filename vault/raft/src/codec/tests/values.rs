@@ -1,6 +1,7 @@
 //! What came later with secrets and configs: templates, and versions that some tasks read first.
 
-use coffer_core::driver::{Driver, DriverName};
+use coffer_core::secret::driver::{Driver, DriverName};
+use coffer_core::state::command::{ClusterAction, SecretAction};
 
 use super::*;
 
@@ -35,20 +36,20 @@ fn tried() -> NewVersion {
 }
 
 pub(super) fn create() -> Action {
-    Action::Create(Class::Config, vec![template()])
+    Action::Secret(SecretAction::Create(Class::Config, vec![template()]))
 }
 
 /// A secret that a plugin gives.
 pub(super) fn create_by_driver() -> Action {
     let driver = Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 60 };
     let object = NewObject { is_template: false, driver: Some(driver), ..template() };
-    Action::Create(Class::Secret, vec![object])
+    Action::Secret(SecretAction::Create(Class::Secret, vec![object]))
 }
 
 #[test]
 fn a_driver_stays_until_its_secret_goes() {
     let mut state = State::default();
-    let created = Action::CreateCluster(Box::new(create_cluster()));
+    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     let apply = |state: &mut State, index, action| {
         let at = Timestamp::from_nanos(index);
         state.apply(index, Command { at, request: None, actor: None, action });
@@ -60,18 +61,18 @@ fn a_driver_stays_until_its_secret_goes() {
     let mut restored = restoring.finish();
     let driver = restored.driver(template().id).unwrap();
     assert_eq!((driver.name.as_str(), driver.refresh_secs), ("safe", 60));
-    apply(&mut restored, 3, Action::Remove(Class::Secret, template().id));
+    apply(&mut restored, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
     assert_eq!(restored.drivers().count(), 0);
 }
 
 pub(super) fn rotate() -> Action {
-    Action::Rotate(Class::Config, vec![tried()])
+    Action::Secret(SecretAction::Rotate(Class::Config, vec![tried()]))
 }
 
 #[test]
 fn a_template_stays_one_and_a_canary_is_still_out() {
     let mut state = State::default();
-    let created = Action::CreateCluster(Box::new(create_cluster()));
+    let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in (1..).zip([created, create(), rotate()]) {
         let at = Timestamp::from_nanos(index);
         state.apply(index, Command { at, request: None, actor: None, action });

@@ -1,8 +1,8 @@
 //! What nodes say of themselves in the log.
 
-use coffer_core::command::{Issued, ManagerPlace};
 use coffer_core::feature::Level;
 use coffer_core::node::{Confirmed, Described, Engine, Machine, Node, Role};
+use coffer_core::state::command::{Issued, ManagerPlace};
 use coffer_core::time::Timestamp;
 
 use super::{issued, labels, whole_node};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use coffer_agent::filling::{FillError, Filler, Here, Part, Recipient};
 use coffer_agent::{Value, Values};
-use coffer_core::assignment::{Assignment, ValueKey};
 use coffer_core::id::{NodeId, TaskId};
-use coffer_core::task::TaskState;
-use coffer_core::versioned::Class;
+use coffer_core::secret::Class;
+use coffer_core::service::assignment::{Assignment, ValueKey};
+use coffer_core::service::task::TaskState;
 use coffer_manager::Manager;
 use coffer_os::error_chain::chain;
 use coffer_proto::swarmkit::{ContainerSpec, ValueReference};

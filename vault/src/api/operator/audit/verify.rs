@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::audit::{Chain, Checkpoint, CheckpointError, Finding, Log, Report};
+use coffer_core::keys::seal::Kind;
 use coffer_core::node::Node;
-use coffer_core::seal::Kind;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::audit::{checkpoint, published};

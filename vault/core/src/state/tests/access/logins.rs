@@ -4,6 +4,7 @@ use super::*;
 use crate::access::Login;
 use crate::cluster::ApiRoot;
 use crate::limits::{IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS};
+use crate::state::command::ClusterAction;
 
 pub(super) fn is_in(world: &World, session: &str) -> bool {
     world.rights(session).require_login().is_ok()
@@ -43,7 +44,7 @@ fn a_session_ends_in_each_way_that_it_should() {
         vec![change("bob", |bob| bob.remove_login = Some(key))],
         vec![change("bob", |bob| bob.until = Some(Timestamp::from_nanos(SECOND)))],
         vec![Action::Access(Step::Remove(subject("bob"))), invite("bob", "again")],
-        vec![Action::SetApiRoot(root, true)],
+        vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
         (0..IDENTITY_SESSIONS_MAX).map(|n| log_in(&n.to_string(), "bob", None)).collect(),
     ] {
         let mut world = World::of(&["bob developer *"]);

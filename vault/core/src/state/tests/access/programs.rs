@@ -10,6 +10,7 @@ use crate::access::{
 };
 use crate::cluster::ApiRoot;
 use crate::limits::{ACCESS_TOKEN_NS_MAX, PROGRAM_SESSION_NS, SESSION_NS};
+use crate::state::command::ClusterAction;
 
 const CI: &str = "jwt github repository_id=1 environment=production";
 const HOUR: u64 = 3_600 * SECOND;
@@ -81,7 +82,7 @@ fn the_session_of_a_pipeline_ends_in_each_way_that_it_should() {
         vec![change("ci", |ci| ci.remove_login = Some(login(CI))), trust("ci", CI)],
         vec![Action::Access(Step::Remove(subject("ci"))), trust("ci", CI)],
         vec![unset(github(), true), trust("ci", CI)],
-        vec![Action::SetApiRoot(root, true)],
+        vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
     ] {
         let mut world = world_of(&[]);
         world.root([job("job")]);

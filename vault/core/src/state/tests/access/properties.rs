@@ -8,6 +8,7 @@ use super::requests::{asking, closing};
 use super::*;
 use crate::access::{Batch, Need, PolicyFile, Verdict as Closed};
 use crate::name::Folded;
+use crate::state::command::{SecretAction, ServiceAction};
 
 const PEOPLE_HERE: [&str; 4] = ["ann", "ben", "cat", "dan"];
 const GROUPS: [&str; 2] = ["red", "blue"];
@@ -200,7 +201,9 @@ fn honest(bug: Option<Bug>) -> Result<(), String> {
             prop_assert_eq!(rights.binding_for(&Need::new(verb, kind, name)).is_some(), may);
             if verb == Verb::Read {
                 prop_assert_eq!(
-                    world.asked("ann", Action::Read(vec![(id_of(name), 1)])).is_empty(),
+                    world
+                        .asked("ann", Action::Secret(SecretAction::Read(vec![(id_of(name), 1)])))
+                        .is_empty(),
                     may
                 );
             }
@@ -226,7 +229,7 @@ fn used(bug: Option<Bug>) -> Result<(), String> {
 /// A command that passed the door is refused if its right goes before it is applied.
 fn prompt(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
-        let read = Action::Read(vec![(id_of(name), 1)]);
+        let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
         while let Some(one) =
             world.rights("ann").binding_for(&Need::new(Verb::Read, Of::Secret, name))
         {
@@ -376,9 +379,13 @@ fn lists_and_lookups_are_as_if_what_is_hidden_were_not_there() {
     let checked = check(None, world(), |world| {
         let (rights, state) = (world.rights("ann"), &world.state);
         let mut without = world.clone();
-        without.root(SERVICES_HERE.map(|name| Action::RemoveService(id_of(name).into())));
+        without.root(
+            SERVICES_HERE.map(|name| Action::Service(ServiceAction::Remove(id_of(name).into()))),
+        );
         let hidden = SECRETS.into_iter().filter(|name| !rights.may(Verb::See, Of::Secret, name));
-        without.root(hidden.map(|name| Action::Remove(Class::Secret, id_of(name))));
+        without.root(
+            hidden.map(|name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))),
+        );
         for after in SECRETS.into_iter().chain(["", "a-", "zz"]).map(Folded::of) {
             let listed = rights.list(Of::Secret, state.secrets(), Some(&after));
             prop_assert!(

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::access::{Decision, Login, RequestStep, Verdict, Wanted};
-use crate::attribution::Note;
+use crate::audit::attribution::Note;
 use crate::limits::IDENTITY_REQUESTS_MAX;
 
 fn asking_for(id: &str, text: &str, lasts_secs: u64, reason: &str) -> Action {

@@ -1,9 +1,10 @@
 //! One team cannot take what all teams share, or act later on a right that it has lost.
 
 use super::*;
-use crate::growth::{Growth, NoRoom};
-use crate::rollout::{Watched, decide};
+use crate::secret::rollout::{Watched, decide};
 use crate::service::FailureAction;
+use crate::state::command::{SecretAction, ServiceAction};
+use crate::state::growth::{Growth, NoRoom};
 
 #[test]
 fn an_automatic_rollback_needs_the_right_that_its_author_had() {
@@ -13,7 +14,11 @@ fn an_automatic_rollback_needs_the_right_that_its_author_had() {
         let since = world.state.index();
         world.root(is_revoked.then(|| take("ci deployer shop-*")));
         let turn = Turn::GoBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::ChangeTasks(vec![TaskChange::Turn(id.into(), since, turn)])]);
+        world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
+            id.into(),
+            since,
+            turn,
+        )]))]);
         let service = world.state.services().get(id).unwrap();
         assert_eq!(service.spec.task.grants[0].name.as_str(), expected);
         let message = &service.update.as_ref().unwrap().message;
@@ -50,13 +55,13 @@ fn a_share_belongs_to_the_widest_prefix_and_includes_what_is_under_way() {
 fn a_canary_fails_once_its_author_has_lost_the_right_to_rotate() {
     let (mut world, id) = (shop(), id_of("shop-db"));
     let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
-    world.by("dev", Action::Rotate(Class::Secret, vec![version])).unwrap();
+    world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))).unwrap();
     let decisions = |world: &World| decide(&world.state, world.now, &mut Watched::default());
     assert_eq!(decisions(&world), [], "it waits for the tasks of shop-web");
     world.root([change("dev", |change| change.is_suspended = Some(true))]);
     let decision = decisions(&world).remove(0);
     assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started it"));
-    world.root([Action::EndCanary(Box::new(decision))]);
+    world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
     assert_eq!(world.state.secrets().get(id).unwrap().current(), 1);
     assert_eq!(world.state.canary_authors().count(), 0);
 }
@@ -75,9 +80,13 @@ fn a_task_with_many_grants_counts_as_several_and_a_service_without_tasks_as_one(
 fn a_change_costs_more_with_its_objects_and_with_those_who_hold_them() {
     let state = shop().state;
     let rotate = |name| {
-        Action::Rotate(Class::Secret, vec![NewVersion { id: id_of(name), ..new_version(0, 2) }])
+        Action::Secret(SecretAction::Rotate(
+            Class::Secret,
+            vec![NewVersion { id: id_of(name), ..new_version(0, 2) }],
+        ))
     };
-    let many = Action::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]);
+    let many =
+        Action::Secret(SecretAction::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]));
     let actions = [secret("shop-new"), rotate("shop-db"), many, create(reading("shop-new", &[]))];
     assert_eq!(actions.map(|action| state.cost(&action)), [1, 5, COST_MAX, COST_MAX]);
 }
@@ -95,6 +104,10 @@ fn the_room_for_an_automatic_rollback_stays_taken_until_the_update_is_over() {
         world.state.refuse_past_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
     };
     assert!(!has_room(&world));
-    world.root([Action::ChangeTasks(vec![TaskChange::Turn(id.into(), since, Turn::Finish)])]);
+    world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
+        id.into(),
+        since,
+        Turn::Finish,
+    )]))]);
     assert!(has_room(&world));
 }

@@ -1,0 +1,114 @@
+//! Finding and listing objects as one caller sees them: what is hidden is not there, not even as "ambiguous".
+
+use std::sync::Arc;
+
+use crate::access::{Kind, Rights, Verb};
+use crate::health::Facts;
+use crate::name::{Folded, Named};
+use crate::secret::{Class, Versioned};
+use crate::service::Service;
+use crate::state::State;
+use crate::state::command::{ObjectKind, Refusal};
+use crate::state::event::Event;
+use crate::state::table::{LookupError, Table};
+
+impl From<ObjectKind> for Kind {
+    fn from(kind: ObjectKind) -> Self {
+        match kind {
+            ObjectKind::Secret => Self::Secret,
+            ObjectKind::Config => Self::Config,
+            ObjectKind::Service => Self::Service,
+            ObjectKind::Node => Self::Node,
+            ObjectKind::Cluster | ObjectKind::Token => Self::Cluster,
+        }
+    }
+}
+
+impl Rights {
+    /// The secret or config that a reference names, among those that the caller may see.
+    pub fn find_value<'a>(
+        &self,
+        state: &'a State,
+        class: Class,
+        reference: &str,
+    ) -> Result<&'a Arc<Versioned>, Refusal> {
+        self.find(class, state.of_class(class), reference)
+    }
+
+    /// The same of a service.
+    pub fn find_service<'a>(
+        &self,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Service>, Refusal> {
+        self.find(ObjectKind::Service, state.services(), reference)
+    }
+
+    fn find<'a, T: Named>(
+        &self,
+        kind: impl Into<ObjectKind>,
+        table: &'a Table<T>,
+        reference: &str,
+    ) -> Result<&'a Arc<T>, Refusal> {
+        let kind = kind.into();
+        let is_seen = |one: &T| self.is_root() || self.may(Verb::See, kind, one.folded().as_str());
+        table.find_among(reference, is_seen).map_err(|failed| match failed {
+            LookupError::NotFound if !self.may(Verb::See, kind, "*") => {
+                self.not_found(kind.into(), reference).into()
+            }
+            LookupError::NotFound | LookupError::Ambiguous(_) => {
+                Refusal::lookup(kind, reference, failed)
+            }
+        })
+    }
+
+    /// The objects that the caller may see, ordered by name, those behind `after`. It seeks, and walks past no hidden one.
+    pub fn list<'a, T: Named>(
+        &self,
+        kind: impl Into<Kind>,
+        table: &'a Table<T>,
+        after: Option<&'a Folded>,
+    ) -> impl Iterator<Item = &'a Arc<T>> {
+        self.visible(kind.into()).into_iter().flat_map(move |names| {
+            let named = table.named_from(&Folded::of(names.prefix()), after);
+            named.take_while(move |(name, _)| names.covers(name.as_str())).map(|(_, one)| one)
+        })
+    }
+
+    /// How many of them there are.
+    pub fn count<T: Named>(&self, kind: Kind, table: &Table<T>) -> usize {
+        if self.may(Verb::See, kind, "*") {
+            table.len()
+        } else {
+            self.list(kind, table, None).count()
+        }
+    }
+
+    /// Takes the objects out of what `coffer status` warns of that the caller may not see.
+    pub fn hide_from(&self, facts: &mut Facts) {
+        facts.stored_certificates.retain(|one| {
+            let (kind, name) = one.object.split_once(' ').unwrap_or_default();
+            Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
+        });
+        if !self.may(Verb::Read, Kind::Secret, "*") {
+            // To the byte, it would tell how long each new value is.
+            facts.memory_used = facts
+                .memory_used
+                .next_multiple_of(1 << 20)
+                .min(facts.memory_used.max(facts.memory_budget));
+        }
+        let (services, delivery) = (&mut facts.services, &mut facts.delivery);
+        let of_delivery = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
+        for names in [&mut services.crashing, &mut services.short].into_iter().chain(of_delivery) {
+            names.retain(|name| self.may(Verb::See, Kind::Service, name));
+        }
+        for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {
+            objects.retain(|(class, name)| self.may(Verb::See, *class, name));
+        }
+    }
+
+    /// Whether the caller may hear of an event.
+    pub fn sees(&self, event: &Event) -> bool {
+        self.may(Verb::See, event.kind, &event.name)
+    }
+}

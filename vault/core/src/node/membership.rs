@@ -1,0 +1,256 @@
+//! Decides the next step from Raft's membership toward the managers' records.
+//!
+//! Each step is safe by itself, so a leader may be lost between any two. The steps keep one
+//! invariant: every voter has flushed the peer key that every other voter uses. A majority of the
+//! voters can therefore always connect to each other, however long some of them were offline.
+
+use std::collections::BTreeSet;
+
+use crate::id::NodeId;
+use crate::limits::CAUGHT_UP_ENTRIES;
+use crate::node::KeyPin;
+use crate::node::seat::{Demotion, Seat, SeatChange};
+#[cfg(debug_assertions)]
+use crate::planted::{self, Bug};
+
+/// A manager according to its node record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recorded {
+    pub raft_id: u64,
+    pub id: NodeId,
+    /// The name shown to operators.
+    pub name: String,
+    pub addr: String,
+    pub seat: Seat,
+}
+
+/// A manager according to Raft's membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub raft_id: u64,
+    pub addr: String,
+    pub keys: Vec<KeyPin>,
+    pub is_voter: bool,
+    /// Whether it answered the latest heartbeats.
+    pub is_responsive: bool,
+    /// The last entry that it is known to have flushed.
+    pub matched: Option<u64>,
+}
+
+/// The leader's view of the managers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Roster {
+    pub leader: u64,
+    pub last_index: u64,
+    /// The log index of the newest membership.
+    pub membership_index: u64,
+    /// While two voter sets are in force, the one that will remain.
+    pub next_voters: Option<BTreeSet<u64>>,
+    pub members: Vec<Member>,
+    pub records: Vec<Recorded>,
+}
+
+/// One step toward the records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MembershipStep {
+    /// Makes these the voters. Former voters leave the membership.
+    SetVoters(BTreeSet<u64>),
+    /// Transfers leadership, because the leader is being demoted.
+    HandOver,
+    /// Adds a manager without a vote.
+    AddLearner(Recorded),
+    /// Copies the address and peer keys of a record into the membership.
+    UpdateMember(Recorded),
+    RemoveLearner(u64),
+    ChangeSeat(NodeId, u64, SeatChange),
+}
+
+/// The reason why a change of role or peer key has not finished.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("the node has not started as a manager yet; run coffer status there")]
+    NotAdmitted,
+    #[error(
+        "the leader cannot reach the node at {0}; check cofferd and its --advertise-addr there"
+    )]
+    Unreachable(String),
+    #[error("the node is catching up and is {0} log entries behind")]
+    Behind(u64),
+    #[error("waiting for {}, which must be started, unlocked or demoted", .0.join(", "))]
+    Voters(Vec<String>),
+    #[error("no other manager has a vote yet")]
+    OnlyVoter,
+    #[error("the managers are committing the change")]
+    Committing,
+}
+
+impl Roster {
+    /// Returns the steps that are possible now, the most urgent first. If one fails, the next may
+    /// be tried.
+    pub fn steps(&self) -> Vec<MembershipStep> {
+        if let Some(voters) = &self.next_voters {
+            return vec![MembershipStep::SetVoters(voters.clone())];
+        }
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            self.records.iter().partition(|record| record.seat.demotion.is_some());
+        // A replacement gets its vote before the manager that it replaces loses its own.
+        let promotions = staying.iter().filter_map(|record| self.promotion_step(record));
+        let demotions = leaving.iter().filter_map(|record| self.demotion_step(record));
+        let upkeep = self.records.iter().filter_map(|record| self.upkeep_step(record));
+        let mut steps: Vec<_> = promotions.chain(demotions).chain(upkeep).collect();
+        // Adding a learner waits for a connection, so it must not hold up the other steps.
+        steps.sort_by_key(|step| matches!(step, MembershipStep::AddLearner(_)));
+        steps
+    }
+
+    /// Returns why a manager does not have its desired role yet, or `None` if it has.
+    pub fn role_obstacle(&self, record: &Recorded) -> Option<Obstacle> {
+        let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
+        let obstacle = match (self.member(record.raft_id), record.seat.demotion) {
+            (Some(member), _) if member.is_voter && is_settled => return None,
+            (Some(member), Some(_)) if member.is_voter => self.removal_obstacle(member),
+            (Some(member), None) if !member.is_voter => self.vote_obstacle(member),
+            (None, None) if record.seat.peer_key.is_none() => Some(Obstacle::NotAdmitted),
+            (None, None) => Some(Obstacle::Unreachable(record.addr.clone())),
+            (Some(_) | None, _) => None,
+        };
+        obstacle.or(Some(Obstacle::Committing))
+    }
+
+    /// Returns the unresponsive voters that keep a manager from using its next peer key.
+    pub fn key_obstacle(&self, record: &Recorded) -> Option<Obstacle> {
+        let is_waiting = record.seat.next_key.is_some() && !record.seat.is_next_key_known;
+        let blocking = self.voters().filter(|one| !one.is_responsive && !self.is_current(one));
+        self.named(blocking).filter(|_| is_waiting)
+    }
+
+    /// Whether a manager is down and would still accept a manager that was removed since.
+    pub fn has_missed_removal(&self, record: &Recorded) -> bool {
+        let is_down = self.member(record.raft_id).is_some_and(|member| !member.is_responsive);
+        is_down && record.seat.unseen_removal.is_some()
+    }
+
+    fn promotion_step(&self, record: &Recorded) -> Option<MembershipStep> {
+        let Some(member) = self.member(record.raft_id) else {
+            return record.seat.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
+        };
+        let is_ready = !member.is_voter && self.vote_obstacle(member).is_none();
+        let voters = self.voters().chain([member]).map(|one| one.raft_id);
+        is_ready.then(|| MembershipStep::SetVoters(voters.collect()))
+    }
+
+    fn demotion_step(&self, record: &Recorded) -> Option<MembershipStep> {
+        let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
+        let member = self.member(record.raft_id);
+        if member.is_some_and(|one| one.is_voter && self.removal_obstacle(one).is_some()) {
+            return None;
+        }
+        Some(match member {
+            _ if record.raft_id == self.leader => MembershipStep::HandOver,
+            _ if record.seat.demotion == Some(Demotion::Requested) => {
+                change(SeatChange::StartDemotion)
+            }
+            Some(member) if member.is_voter => {
+                MembershipStep::SetVoters(self.others(member).map(|one| one.raft_id).collect())
+            }
+            Some(_) => MembershipStep::RemoveLearner(record.raft_id),
+            None => change(SeatChange::FinishDemotion),
+        })
+    }
+
+    fn upkeep_step(&self, record: &Recorded) -> Option<MembershipStep> {
+        let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
+        let (member, seat) = (self.member(record.raft_id)?, &record.seat);
+        if member.addr != record.addr || member.keys != seat.keys() {
+            return Some(MembershipStep::UpdateMember(record.clone()));
+        }
+        let next = seat.next_key.filter(|_| !seat.is_next_key_known);
+        #[cfg(debug_assertions)]
+        if let Some(key) = next.filter(|_| planted::on(Bug::PeerKeyUsedTooEarly)) {
+            return Some(change(SeatChange::ConfirmKey(key)));
+        }
+        if let Some(key) = next.filter(|_| self.voters().all(|one| self.is_current(one))) {
+            return Some(change(SeatChange::ConfirmKey(key)));
+        }
+        let seen = seat.unseen_removal.filter(|index| member.matched >= Some(*index));
+        seen.map(|index| change(SeatChange::SeeRemoval(index)))
+    }
+
+    fn vote_obstacle(&self, learner: &Member) -> Option<Obstacle> {
+        if !learner.is_responsive {
+            return Some(Obstacle::Unreachable(learner.addr.clone()));
+        }
+        if !self.is_current(learner) || !self.is_useful(learner) {
+            let behind = self.last_index.saturating_sub(learner.matched.unwrap_or(0));
+            return Some(Obstacle::Behind(behind));
+        }
+        if !self.voters().all(|one| self.is_current(one)) {
+            let blocking = self.voters().filter(|one| !one.is_responsive && !self.is_current(one));
+            return self.named(blocking).or(Some(Obstacle::Committing));
+        }
+        self.quorum_obstacle(&self.voters().chain([learner]).collect::<Vec<_>>())
+    }
+
+    fn removal_obstacle(&self, voter: &Member) -> Option<Obstacle> {
+        let others: Vec<_> = self.others(voter).collect();
+        let is_staying = |one: &&Member| {
+            self.record(one.raft_id).is_some_and(|record| record.seat.demotion.is_none())
+        };
+        // Two managers that are both being demoted would pass leadership back and forth.
+        let has_successor = others.iter().any(|one| is_staying(one) && self.is_useful(one));
+        if voter.raft_id == self.leader && !has_successor {
+            return self.named(others.into_iter().filter(is_staying)).or(Some(Obstacle::OnlyVoter));
+        }
+        self.quorum_obstacle(&others)
+    }
+
+    /// Returns why these voters could not commit an entry right now.
+    fn quorum_obstacle(&self, voters: &[&Member]) -> Option<Obstacle> {
+        let (useful, missing): (Vec<&Member>, Vec<_>) =
+            voters.iter().partition(|one| self.is_useful(one));
+        self.named(missing.into_iter()).filter(|_| !has_majority(useful.len(), voters.len()))
+    }
+
+    fn named<'a>(&self, members: impl Iterator<Item = &'a Member>) -> Option<Obstacle> {
+        let name = |member: &Member| {
+            self.record(member.raft_id).map_or(&member.addr, |record| &record.name).clone()
+        };
+        let names: Vec<_> = members.map(name).collect();
+        (!names.is_empty()).then_some(Obstacle::Voters(names))
+    }
+
+    /// Whether a member has flushed the newest membership.
+    fn is_current(&self, member: &Member) -> bool {
+        member.matched >= Some(self.membership_index)
+    }
+
+    /// Whether a member can acknowledge a new entry promptly.
+    fn is_useful(&self, member: &Member) -> bool {
+        let enough = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);
+        member.is_responsive && member.matched >= Some(enough)
+    }
+
+    fn member(&self, raft_id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.raft_id == raft_id)
+    }
+
+    fn record(&self, raft_id: u64) -> Option<&Recorded> {
+        self.records.iter().find(|record| record.raft_id == raft_id)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.is_voter)
+    }
+
+    fn others(&self, voter: &Member) -> impl Iterator<Item = &Member> {
+        self.voters().filter(|one| one.raft_id != voter.raft_id)
+    }
+}
+
+/// Whether `count` is a majority of `voters`.
+pub fn has_majority(count: usize, voters: usize) -> bool {
+    count > voters.checked_div(2).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! Decides which managers this manager talks to, and what to conclude from their probe replies.
+//!
+//! Raft's membership is the authority. Nothing here waits for a leader or for any peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::node::KeyPin;
+use crate::node::manager_list::ListedManager;
+use crate::node::membership::has_majority;
+
+/// The members of one Raft membership, with their peer keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberList {
+    /// The log index of the membership.
+    pub index: u64,
+    pub members: Vec<ListedManager>,
+}
+
+/// The peers of one manager.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerSet {
+    /// The newest membership in the log, together with the last committed one.
+    logged: MemberList,
+    /// The membership in the join response. It applies until the log catches up with it.
+    joined: MemberList,
+    /// The memberships that peers offered to a manager without a vote, by author.
+    offers: BTreeMap<u64, MemberList>,
+    /// The known members, plus the members and keys of the offers that count.
+    members: Vec<ListedManager>,
+    /// For each peer, the Raft IDs whose removal it reported.
+    removals: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+impl PeerSet {
+    /// Follows the memberships in the log.
+    pub fn set_logged(&mut self, mut newest: MemberList, committed: Vec<ListedManager>) {
+        let only_committed: Vec<_> = committed
+            .into_iter()
+            .filter(|old| newest.members.iter().all(|new| new.raft_id != old.raft_id))
+            .collect();
+        newest.members.extend(only_committed);
+        self.logged = newest;
+        self.merge_offers();
+    }
+
+    /// Sets the membership of the join response.
+    pub fn set_joined(&mut self, list: MemberList) {
+        self.joined = list;
+        self.merge_offers();
+    }
+
+    /// Records a peer's membership, so that a learner can follow a leader that it does not know
+    /// yet. Voters always know each other. The author may be a removed manager, so an offer only
+    /// adds keys, and only while its author is a known member that is not shunned.
+    pub fn offer(&mut self, author: u64, list: MemberList) {
+        self.offers.insert(author, list);
+        self.merge_offers();
+    }
+
+    /// Records the removals that a peer has applied, in place of its earlier report.
+    pub fn report_removals(&mut self, peer: u64, removed: BTreeSet<u64>) {
+        self.removals.insert(peer, removed);
+        self.merge_offers();
+    }
+
+    /// Returns all members, including this manager and shunned peers.
+    pub fn members(&self) -> &[ListedManager] {
+        &self.members
+    }
+
+    /// Returns the membership that rests on no peer's word. Only its members' reports count.
+    pub fn known(&self) -> &MemberList {
+        let is_ahead = self.logged.members.is_empty() || self.joined.index > self.logged.index;
+        if is_ahead { &self.joined } else { &self.logged }
+    }
+
+    fn is_known(&self, raft_id: u64) -> bool {
+        self.known().members.iter().any(|member| member.raft_id == raft_id)
+    }
+
+    fn merge_offers(&mut self) {
+        let MemberList { index, mut members } = self.known().clone();
+        let offers = self
+            .offers
+            .iter()
+            .filter(|(author, offer)| offer.index > index && self.is_credible(**author));
+        for offered in offers.flat_map(|(_, offer)| &offer.members) {
+            match members.iter_mut().find(|member| member.raft_id == offered.raft_id) {
+                Some(member) => member.keys.extend(&offered.keys),
+                None => members.push(offered.clone()),
+            }
+        }
+        self.members = members;
+    }
+
+    /// Returns the member that may use this key.
+    pub fn accepted(&self, key: KeyPin) -> Option<&ListedManager> {
+        let member = self.members().iter().find(|member| member.keys.contains(&key))?;
+        (!self.is_shunned(member.raft_id)).then_some(member)
+    }
+
+    /// Whether a member is refused because a peer reports its removal. If two accuse each other,
+    /// both are: removed managers may lie, and may outnumber the informed ones that answer.
+    pub fn is_shunned(&self, raft_id: u64) -> bool {
+        self.accusers(raft_id).next().is_some()
+    }
+
+    /// Whether a peer's reports about this manager count.
+    pub fn is_credible(&self, raft_id: u64) -> bool {
+        self.is_known(raft_id) && !self.is_shunned(raft_id)
+    }
+
+    /// Returns the addresses of two members that each report the other's removal. One of them lies.
+    pub fn dispute(&self) -> Option<[String; 2]> {
+        let members = &self.known().members;
+        let accuses = |one: &ListedManager, other: &ListedManager| {
+            one.raft_id != other.raft_id && self.accusers(other.raft_id).any(|id| id == one.raft_id)
+        };
+        let mut pairs =
+            members.iter().flat_map(|one| members.iter().map(move |other| (one, other)));
+        let (one, other) = pairs.find(|(one, other)| accuses(one, other) && accuses(other, one))?;
+        Some([one.addr.clone(), other.addr.clone()])
+    }
+
+    fn accusers(&self, raft_id: u64) -> impl Iterator<Item = u64> {
+        let reports = self.removals.iter().filter(move |(_, removed)| removed.contains(&raft_id));
+        reports.map(|(peer, _)| *peer).filter(|peer| self.is_known(*peer))
+    }
+}
+
+/// A reply to a probe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a peer reports")]
+pub struct ProbeReply {
+    pub addr: String,
+    /// The Raft ID of the peer, if it proved a known key or a successor of one.
+    pub peer: Option<u64>,
+    /// Whether its cluster was recovered without this manager.
+    pub has_later_epoch: bool,
+    pub has_leader: bool,
+    /// Whether it has applied the removal of this manager.
+    pub reports_removal: bool,
+    /// Whether it has no record of this node either, so that the node cannot become a worker.
+    pub reports_deletion: bool,
+}
+
+impl ProbeReply {
+    /// Drops every claim of a reply from an unknown key: anyone can answer at a manager's address.
+    #[must_use]
+    pub fn trusted_part(self) -> Self {
+        if self.peer.is_some() { self } else { Self { addr: self.addr, ..Self::default() } }
+    }
+}
+
+/// A report that the cluster continues without this manager.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exclusion {
+    /// The manager at this address belongs to a cluster that was forced since.
+    Superseded(String),
+    /// The manager at this address reports that this manager was removed.
+    Removed(String),
+}
+
+/// Returns the most serious report among these replies.
+pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
+    let reports = replies.iter().filter(|reply| reply.has_later_epoch || reply.reports_removal);
+    let reply = reports.max_by_key(|reply| reply.has_later_epoch)?;
+    let addr = reply.addr.clone();
+    Some(if reply.has_later_epoch { Exclusion::Superseded(addr) } else { Exclusion::Removed(addr) })
+}
+
+/// Whether a manager may erase its copy of the store and continue as a worker. One peer's word is
+/// not enough, because that peer may be a removed manager itself. It takes either evidence in the
+/// manager's own log, or a majority of the `other_voters` and at least two of them.
+pub fn is_removal_certain(
+    replies: &[ProbeReply],
+    has_own_evidence: bool,
+    other_voters: usize,
+) -> bool {
+    // A deleted node stays as it is, and tells the operator that it was removed.
+    let reports = replies.iter().filter(|reply| reply.reports_removal && !reply.reports_deletion);
+    let witnesses = reports.filter_map(|reply| reply.peer).collect::<BTreeSet<_>>().len();
+    witnesses >= 1 && has_own_evidence || witnesses >= 2 && has_majority(witnesses, other_voters)
+}
+
+#[cfg(test)]
+mod tests;

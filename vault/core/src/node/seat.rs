@@ -1,0 +1,152 @@
+//! A manager's seat: the part of its node record that Raft's membership is brought in line with.
+//!
+//! The record holds what is wanted, and the membership holds what is in force. `roster` decides the
+//! steps from one to the other.
+
+use crate::node::key_pin::KeyPin;
+
+/// The peer keys of a manager and the progress of its demotion. Empty for a worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Seat {
+    /// The key that the manager uses on the peer link. `None` until the node is admitted.
+    pub peer_key: Option<KeyPin>,
+    /// The key that replaces `peer_key` once every voter knows it.
+    pub next_key: Option<KeyPin>,
+    /// Whether every voter has flushed a membership that lists `next_key`.
+    pub is_next_key_known: bool,
+    /// Whether the node's certificate was renewed after the newest peer key was generated.
+    pub is_key_due: bool,
+    pub demotion: Option<Demotion>,
+    /// The log index of another manager's removal that this manager may not have received yet.
+    pub unseen_removal: Option<u64>,
+}
+
+/// The progress of a demotion. The node remains a manager until the demotion finishes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demotion {
+    /// An operator asked for it. A promotion cancels it.
+    Requested,
+    /// The leader is changing the membership, so it can no longer be canceled.
+    Started,
+}
+
+/// A change to a seat. Each names the state it expects, so that a delayed duplicate is refused:
+/// applying an outdated key change would lock a voter out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeatChange {
+    /// Sets the first peer key, or replaces the key of an attempt to join that failed.
+    Admit {
+        replaces: Option<KeyPin>,
+        key: KeyPin,
+    },
+    /// Announces the key that will replace `current`.
+    AddKey {
+        current: KeyPin,
+        next: KeyPin,
+    },
+    /// Records that every voter knows the next key.
+    ConfirmKey(KeyPin),
+    /// Records that the manager has switched to the next key.
+    UseKey(KeyPin),
+    StartDemotion,
+    /// Makes the node a worker, after the membership without it was committed.
+    FinishDemotion,
+    /// Records that the manager has received the removal at this index.
+    SeeRemoval(u64),
+}
+
+impl Seat {
+    /// The seat of a manager that founds a cluster.
+    pub fn with_key(key: KeyPin) -> Self {
+        Self { peer_key: Some(key), ..Self::default() }
+    }
+
+    /// Returns the keys that other managers should accept.
+    pub fn keys(&self) -> Vec<KeyPin> {
+        self.peer_key.into_iter().chain(self.next_key).collect()
+    }
+
+    /// Whether a replacement of the peer key is due or under way.
+    pub fn is_changing_key(&self) -> bool {
+        self.is_key_due || self.next_key.is_some()
+    }
+
+    /// Returns the seat after a change, or `None` if the change does not fit its current state.
+    #[must_use]
+    pub fn after(self, change: SeatChange) -> Option<Self> {
+        match change {
+            SeatChange::Admit { replaces, key } => {
+                let fits = self.peer_key == replaces && self.demotion.is_none();
+                fits.then(|| Self::with_key(key))
+            }
+            SeatChange::AddKey { current, next } => {
+                let fits = self.peer_key == Some(current) && self.next_key != Some(next);
+                let next_key = Some(next);
+                fits.then_some(Self {
+                    next_key,
+                    is_next_key_known: false,
+                    is_key_due: false,
+                    ..self
+                })
+            }
+            SeatChange::ConfirmKey(key) => {
+                (self.next_key == Some(key)).then_some(Self { is_next_key_known: true, ..self })
+            }
+            SeatChange::UseKey(key) => {
+                let peer_key = Some(key);
+                let used = Self { peer_key, next_key: None, is_next_key_known: false, ..self };
+                (self.next_key == peer_key).then_some(used)
+            }
+            SeatChange::StartDemotion => {
+                self.demotion.map(|_| Self { demotion: Some(Demotion::Started), ..self })
+            }
+            SeatChange::FinishDemotion => {
+                (self.demotion == Some(Demotion::Started)).then(Self::default)
+            }
+            SeatChange::SeeRemoval(index) => {
+                let fits = self.unseen_removal == Some(index);
+                fits.then_some(Self { unseen_removal: None, ..self })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: KeyPin = KeyPin([1; 32]);
+    const B: KeyPin = KeyPin([2; 32]);
+    const C: KeyPin = KeyPin([3; 32]);
+
+    #[test]
+    fn delayed_duplicates_never_change_the_accepted_keys() {
+        let history = [
+            SeatChange::Admit { replaces: None, key: C },
+            SeatChange::Admit { replaces: Some(C), key: A },
+            SeatChange::AddKey { current: A, next: B },
+            SeatChange::ConfirmKey(B),
+            SeatChange::UseKey(B),
+            SeatChange::AddKey { current: B, next: KeyPin([4; 32]) },
+        ];
+        let mut seat = Seat::default();
+        for (step, change) in history.iter().enumerate() {
+            seat = seat.after(*change).unwrap();
+            for earlier in &history[..=step] {
+                assert_eq!(seat.after(*earlier).unwrap_or(seat), seat, "{earlier:?} after {step}");
+            }
+        }
+        assert_eq!(seat.keys(), [B, KeyPin([4; 32])]);
+    }
+
+    #[test]
+    fn a_demotion_is_requested_started_and_finished_in_order() {
+        let seat = Seat::with_key(A);
+        assert_eq!(seat.after(SeatChange::StartDemotion), None);
+        let requested = Seat { demotion: Some(Demotion::Requested), ..seat };
+        assert_eq!(requested.after(SeatChange::FinishDemotion), None);
+        assert_eq!(requested.after(SeatChange::Admit { replaces: Some(A), key: B }), None);
+        let started = requested.after(SeatChange::StartDemotion).unwrap();
+        assert_eq!(started.after(SeatChange::FinishDemotion), Some(Seat::default()));
+    }
+}

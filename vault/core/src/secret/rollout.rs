@@ -1,0 +1,218 @@
+//! What becomes of new versions that only some tasks read: all get them if those do well, and none if one does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::secret::canary::{CanaryResult, Decision, Failure};
+use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
+use crate::service::task::{Held, Task, TaskState};
+use crate::service::volume::{Consumer, OnRotation, Restart};
+use crate::service::{Follow, RestartCondition, Service, TaskSpec};
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// How far a canary is.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    /// Its tasks have it, and have done well for long enough.
+    Well,
+    Wait,
+    /// One of them failed.
+    Failed(Failure),
+}
+
+/// Since when all tasks that try a version have it, as far as this manager saw.
+#[derive(Debug, Default)]
+pub struct Watched(BTreeMap<(ObjectId, u32), Timestamp>);
+
+/// By class and the moment at which they were rotated.
+type Together = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
+
+/// Decides what there is to decide now.
+pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decision> {
+    let (mut together, mut known) = (Together::new(), std::mem::take(watched));
+    let (followers, mut firsts) = (followers(state), Firsts::new());
+    for class in [Class::Secret, Class::Config] {
+        for object in state.canaries(class) {
+            let Some(version) = object.pending() else { continue };
+            let key = (object.id, version.number);
+            let trial = Trial { state, object, version };
+            let (mut verdict, monitor_ns) =
+                trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut firsts);
+            if let Some(author) = state.revoked_canary_author(class, object, now) {
+                let reason = format!("{author} started it, and may no longer change this {class}");
+                verdict = Verdict::Failed(Failure { service: String::new(), reason });
+            }
+            let since = known.0.remove(&key).unwrap_or(now);
+            let is_early = now < since.plus(monitor_ns);
+            if verdict == Verdict::Well {
+                watched.0.insert(key, since);
+            }
+            if verdict == Verdict::Well && is_early {
+                verdict = Verdict::Wait;
+            }
+            together.entry((class, version.created_at)).or_default().push((key, verdict));
+        }
+    }
+    let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
+    let aborted = outcomes.filter(|outcome| outcome.result == CanaryResult::Aborted);
+    let aborted: BTreeSet<_> = aborted.map(|outcome| outcome.started_at).collect();
+    let decisions = together.into_iter().filter_map(|((class, started_at), objects)| {
+        // Objects that were rotated together pass or fail together.
+        let (targets, verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
+        let failure = match verdicts
+            .into_iter()
+            .chain(aborted.contains(&started_at).then(aborted_sibling))
+            .max()?
+        {
+            Verdict::Wait => return None,
+            Verdict::Well => None,
+            Verdict::Failed(failure) => Some(failure),
+        };
+        Some(Decision { class, targets, failure })
+    });
+    decisions.collect()
+}
+
+/// Fails a rotation of several objects once an operator has taken one of them back.
+fn aborted_sibling() -> Verdict {
+    let reason = "another object of the same rotation was rolled back".to_owned();
+    Verdict::Failed(Failure { service: String::new(), reason })
+}
+
+/// Returns the objects whose current version reaches running tasks of this specification.
+fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
+    let current = VersionRef::Label(VersionLabel::current());
+    let grants = task.grants.iter().filter(|_| matches!(task.follow, Follow::Live(_)));
+    grants
+        .filter(move |grant| grant.is_file() && grant.version == current)
+        .map(|grant| grant.object)
+}
+
+/// Returns the services that take part in each object's canary, each with the indexes of its
+/// specifications that follow the object. One pass, however many canaries there are.
+fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for service in state.services().iter().filter(|service| !service.spec.is_job()) {
+        let mut own = BTreeMap::<_, BTreeSet<u64>>::new();
+        for (index, task) in
+            service.former.iter().chain([(&service.spec_index, &service.spec.task)])
+        {
+            let tried =
+                followed(task).filter(|id| state.any_value(*id).is_some_and(|one| one.canary > 0));
+            tried.for_each(|id| _ = own.entry(id).or_default().insert(*index));
+        }
+        for (id, specs) in own {
+            all.entry(id).or_default().push(Follower { service, specs });
+        }
+    }
+    all
+}
+
+struct Follower<'a> {
+    service: &'a Service,
+    specs: BTreeSet<u64>,
+}
+
+/// The nodes and the slots of a service that try a version first, by their number.
+type Firsts = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
+
+/// A version that some tasks try.
+struct Trial<'a> {
+    state: &'a State,
+    object: &'a Versioned,
+    version: &'a Version,
+}
+
+impl Trial<'_> {
+    /// How its tasks do, and for how long they are to do well.
+    fn verdict(&self, followers: &[Follower<'_>], firsts: &mut Firsts) -> (Verdict, u64) {
+        let verdicts = followers.iter().map(|follower| {
+            (self.of_service(follower, firsts), follower.service.spec.update.monitor_ns)
+        });
+        verdicts.fold((Verdict::Well, 0), |(worst, most), (verdict, monitor_ns)| {
+            (worst.max(verdict), most.max(monitor_ns))
+        })
+    }
+
+    fn of_service(&self, follower: &Follower<'_>, firsts: &mut Firsts) -> Verdict {
+        let (Follower { service, specs }, count) = (follower, self.object.canary);
+        let is_wanted = specs.contains(&service.spec_index);
+        let (first, slots) = firsts.entry((service.id, count)).or_insert_with(|| {
+            (self.state.first_nodes(service.id, count), self.state.first_slots(service.id, count))
+        });
+        let tasks = self.state.tasks().of_service(service.id).filter(|task| {
+            let is_first =
+                if task.slot > 0 { slots.contains(&task.slot) } else { first.contains(&task.node) };
+            // One that is to end has a successor, wherever it is.
+            let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
+            is_first && !is_leaving && specs.contains(&task.spec_index)
+        });
+        let (mut worst, mut trying) = (Verdict::Well, BTreeSet::new());
+        for task in tasks {
+            let verdict = self.of_task(service, task);
+            if verdict == Some(Verdict::Well) {
+                trying.insert((task.slot, task.node));
+            }
+            worst = worst.max(verdict.unwrap_or(Verdict::Well));
+        }
+        let spec = &service.spec;
+        let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
+        let wanted = if spec.is_global() { first.len() } else { slots.count() };
+        let is_missing = is_wanted && trying.len() < wanted;
+        if is_missing { worst.max(Verdict::Wait) } else { worst }
+    }
+
+    /// Nothing if the task says nothing of the version.
+    fn of_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
+        let (state, at) = (task.status.state, task.status.at);
+        let goes_on = service.spec.restart.condition == RestartCondition::Always;
+        let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
+            || state == TaskState::Complete && goes_on;
+        let held = Held { object: self.object.id, version: self.version.number };
+        if has_failed {
+            let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
+            (at >= self.version.created_at).then(|| self.task_failed(service, task, error))
+        } else if state.has_ended() {
+            (state == TaskState::Complete).then_some(Verdict::Well)
+        } else if state < TaskState::Running {
+            Some(Verdict::Wait)
+        } else if task.held.binary_search(&held).is_ok() {
+            Some(self.of_consumers(service, task, held))
+        } else if task.seen >= self.object.meta.version_index {
+            Some(self.task_failed(service, task, "it could not take the new version"))
+        } else {
+            Some(Verdict::Wait)
+        }
+    }
+
+    /// Judges the containers and units beside a task that opted in to restarts.
+    fn of_consumers(&self, service: &Service, task: &Task, held: Held) -> Verdict {
+        let (name, report) = (service.spec.name.as_str(), self.state.volume_report(task.node));
+        let Some(one) = report.and_then(|report| report.volume(name)) else { return Verdict::Well };
+        let is_behind = |consumer: &Consumer| {
+            consumer.on_rotation == OnRotation::Restart
+                && consumer.held.iter().any(|its| its.object == held.object)
+                && !consumer.held.contains(&held)
+        };
+        match &one.restart {
+            Restart::Failed(reason) if one.shown.contains(&held) => {
+                let reason = format!("on {}, {reason}", self.state.node_name(task.node));
+                Verdict::Failed(Failure { service: name.to_owned(), reason })
+            }
+            Restart::Idle if !one.predates(held) && !one.consumers.iter().any(is_behind) => {
+                Verdict::Well
+            }
+            Restart::Idle | Restart::Wanted | Restart::Granted | Restart::Failed(_) => {
+                Verdict::Wait
+            }
+        }
+    }
+
+    fn task_failed(&self, service: &Service, task: &Task, error: &str) -> Verdict {
+        let (service, node) = (service.spec.name.to_string(), self.state.node_name(task.node));
+        let error = error.strip_prefix("task: ").unwrap_or(error);
+        let reason = format!("task {} on {node} failed: {error}", task.name(&service));
+        Verdict::Failed(Failure { service, reason })
+    }
+}

@@ -1,0 +1,228 @@
+//! Volumes: secrets for containers and systemd units that Coffer does not run.
+//!
+//! A volume is a service whose tasks hold its secrets on the nodes. Each node reports the
+//! containers and units that consume them. The report belongs to the node and not to a task,
+//! because consumers keep their secrets while the daemon is stopped.
+
+use std::fmt;
+
+use crate::id::ObjectId;
+use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
+use crate::service::task::Held;
+use crate::service::{ChangeError, ServiceSpec, TaskSpec};
+
+/// Marks a service that exists only to be a volume.
+pub const VOLUME_LABEL: &str = "coffer.volume";
+
+/// The command of a volume's tasks, which only have to exist.
+pub const VOLUME_COMMAND: [&str; 2] = ["sleep", "infinity"];
+
+/// The blind spot of a report that was cut.
+const TOO_MANY: &str = "it has more containers and units than it can report";
+
+/// The consumers on one node, and what the node cannot see.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeReport {
+    /// Whether the node serves volumes to a Docker Engine.
+    pub serves_docker: bool,
+    /// Set if tasks get files in memory, whose opens are not recorded.
+    pub tasks_unaudited: bool,
+    /// Set if opens through volumes cannot be recorded.
+    pub volumes_unaudited: bool,
+    /// The reason why consumers may be missing or out of date. Usually empty.
+    pub blind_spot: String,
+    pub volumes: Vec<VolumeUse>,
+}
+
+/// The use of one volume on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeUse {
+    /// The name of the volume's service.
+    pub volume: String,
+    /// The versions that a consumer would get if it started now.
+    pub shown: Vec<Held>,
+    pub consumers: Vec<Consumer>,
+    pub restart: Restart,
+}
+
+/// A running container or systemd unit that has a volume's secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Consumer {
+    pub kind: HolderKind,
+    pub name: String,
+    pub held: Vec<Held>,
+    pub on_rotation: OnRotation,
+}
+
+/// The kinds of things that hold a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HolderKind {
+    Task,
+    /// The files of a volume on one node, whether or not a consumer reads them.
+    Volume,
+    Container,
+    Unit,
+}
+
+/// The reaction to a rotation that a consumer has opted in to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnRotation {
+    Nothing,
+    Signal,
+    Restart,
+}
+
+/// A node's place in the rolling restart of a volume's consumers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Restart {
+    #[default]
+    Idle,
+    /// The node has consumers to restart, and waits for its turn.
+    Wanted,
+    /// It is this node's turn. Only the managers set this.
+    Granted,
+    /// A restart with the shown versions failed, so no other node gets a turn.
+    Failed(String),
+}
+
+/// The reason why a volume is not removed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VolumeInUse {
+    #[error(
+        "volume {volume} is in use by {consumer} on {node}: stop what 'coffer volume ps {volume}' lists, or run 'coffer volume rm --force {volume}'"
+    )]
+    By { volume: String, consumer: String, node: String },
+    #[error(
+        "volume {volume} may be in use on {node} ({reason}): try again, or run 'coffer volume rm --force {volume}'"
+    )]
+    Unknown { volume: String, node: String, reason: String },
+}
+
+impl ServiceSpec {
+    /// Returns whether this service exists only to be a volume.
+    pub fn is_volume(&self) -> bool {
+        self.labels.as_map().contains_key(VOLUME_LABEL)
+    }
+}
+
+/// Refuses a specification that misuses the volume label. `known` is the one that it replaces.
+///
+/// The label hides a service from `service ls` and guards it against removal. So it must not hide
+/// a program, and it must not be removable.
+pub fn refuse_false_volume(
+    known: Option<&ServiceSpec>,
+    wanted: &ServiceSpec,
+) -> Result<(), ChangeError> {
+    let TaskSpec { image, command, env, health, .. } = wanted.task.as_ref();
+    let is_idle =
+        image.is_none() && *command == VOLUME_COMMAND && env.is_empty() && health.is_none();
+    let is_relabeled = known.is_some_and(|known| known.is_volume() != wanted.is_volume());
+    if is_relabeled || wanted.is_volume() && !is_idle {
+        return Err(ChangeError::VolumeLabel);
+    }
+    Ok(())
+}
+
+impl VolumeUse {
+    /// Returns whether the files or a consumer have a version of this object.
+    pub fn has(&self, object: ObjectId) -> bool {
+        let consumed = self.consumers.iter().flat_map(|consumer| &consumer.held);
+        self.shown.iter().chain(consumed).any(|held| held.object == object)
+    }
+
+    /// Returns whether the files had another version of this object when the node last reported.
+    pub(crate) fn predates(&self, held: Held) -> bool {
+        self.shown.iter().any(|shown| shown.object == held.object) && !self.shown.contains(&held)
+    }
+}
+
+impl VolumeReport {
+    /// Returns the use of one volume.
+    pub fn volume(&self, name: &str) -> Option<&VolumeUse> {
+        self.volumes.iter().find(|one| one.volume == name)
+    }
+
+    /// Returns the blind spot, unless it can hide no consumer of the volumes that matter.
+    pub fn blind_spot_for(&self, matters: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
+        // Every volume that is mounted or loaded is listed, unless the report was cut.
+        let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(matters);
+        Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())
+    }
+
+    /// Returns the versions that any consumer holds, with repetitions.
+    pub fn held(&self) -> impl Iterator<Item = &Held> {
+        self.volumes.iter().flat_map(|one| &one.consumers).flat_map(|consumer| &consumer.held)
+    }
+
+    /// Cuts the report to its limits, and makes its texts safe for a terminal.
+    #[must_use]
+    pub fn bounded(mut self) -> Self {
+        let (mut entries, mut versions, mut is_cut) = (0_usize, 0_usize, false);
+        let mut fits = |held: &[Held]| {
+            (entries, versions) = (entries.saturating_add(1), versions.saturating_add(held.len()));
+            is_cut |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
+            !is_cut
+        };
+        self.volumes.retain_mut(|one| {
+            let is_kept = fits(&one.shown);
+            one.consumers.retain(|consumer| fits(&consumer.held));
+            is_kept
+        });
+        if is_cut {
+            TOO_MANY.clone_into(&mut self.blind_spot);
+        }
+        sanitize(&mut self.blind_spot);
+        for one in &mut self.volumes {
+            sanitize(&mut one.volume);
+            one.consumers.iter_mut().for_each(|consumer| sanitize(&mut consumer.name));
+            if let Restart::Failed(reason) = &mut one.restart {
+                sanitize(reason);
+            }
+        }
+        self
+    }
+}
+
+fn sanitize(text: &mut String) {
+    let printable = |letter: char| if letter.is_ascii_graphic() { letter } else { ' ' };
+    *text = text.chars().take(CONSUMER_TEXT_BYTES_MAX).map(printable).collect();
+}
+
+impl fmt::Display for HolderKind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Task => "task",
+            Self::Volume => "volume",
+            Self::Container => "container",
+            Self::Unit => "unit",
+        })
+    }
+}
+
+impl fmt::Display for OnRotation {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Nothing => "nothing",
+            Self::Signal => "signal",
+            Self::Restart => "restart",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_report_is_cut_and_says_so() {
+        let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Nothing);
+        let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
+        let one = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
+        let report = VolumeReport { volumes: vec![one; 2], ..VolumeReport::default() }.bounded();
+        let [kept] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
+        assert_eq!(kept.consumers.len(), CONSUMERS_MAX - 1);
+        assert_eq!(kept.consumers[0].name, "a ".repeat(CONSUMER_TEXT_BYTES_MAX / 2));
+        assert!(report.blind_spot.contains("more containers and units"));
+        assert_eq!(report.clone().bounded(), report);
+    }
+}

@@ -1,0 +1,108 @@
+//! Routes each action to the method that applies it.
+
+use super::command::{
+    Action, ClusterAction, KeysAction, NodeAction, Outcome, Refusal, SecretAction, ServiceAction,
+};
+use super::{Stamp, State};
+
+type Acted = Result<Outcome, Refusal>;
+
+impl State {
+    pub(super) fn act(&mut self, stamp: &mut Stamp, action: Action) -> Acted {
+        if self.cluster.is_none() && !matches!(action, Action::Cluster(ClusterAction::Create(_))) {
+            return Err(Refusal::NoCluster);
+        }
+        match action {
+            Action::Secret(action) => self.act_on_secret(stamp, action),
+            Action::Service(action) => self.act_on_service(stamp, action),
+            Action::Node(action) => self.act_on_node(stamp, action),
+            Action::Keys(action) => self.act_on_keys(stamp, action),
+            Action::Cluster(action) => self.act_on_cluster(stamp, action),
+            Action::Audit(step) => self.audit_step(step),
+            Action::Access(step) => self.change_access(&step),
+        }
+    }
+
+    fn act_on_secret(&mut self, stamp: &mut Stamp, action: SecretAction) -> Acted {
+        match action {
+            SecretAction::Create(class, objects) => self.create_secrets(stamp, class, objects),
+            SecretAction::Remove(class, id) => self.remove_secret(stamp, class, id),
+            SecretAction::Rotate(class, versions) => self.rotate_secrets(stamp, class, versions),
+            SecretAction::Activate(class, targets) => self.activate_versions(stamp, class, targets),
+            SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
+            SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
+            SecretAction::DestroyVersion(class, one) => self.destroy_version(stamp, class, one),
+            SecretAction::Update(class, update) => self.update_secret(stamp, class, update),
+            SecretAction::Read(versions) => self.read_values(&versions),
+        }
+    }
+
+    fn act_on_service(&mut self, stamp: &mut Stamp, action: ServiceAction) -> Acted {
+        match action {
+            ServiceAction::Create(id, spec) => self.create_service(stamp, id, *spec),
+            ServiceAction::Update(update) => self.update_service(stamp, update),
+            ServiceAction::Rollback(id, seen) => self.rollback_service(stamp, id, seen),
+            ServiceAction::Remove(id) => self.remove_service(stamp, id),
+            ServiceAction::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
+            ServiceAction::ReportTasks(node, reports) => {
+                Ok(self.report_tasks(stamp, node, reports))
+            }
+            ServiceAction::ReportVolumes(node, report) => Ok(self.report_volumes(node, *report)),
+        }
+    }
+
+    fn act_on_node(&mut self, stamp: &mut Stamp, action: NodeAction) -> Acted {
+        match action {
+            NodeAction::Admit(node) => self.admit_node(stamp, *node),
+            NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
+            NodeAction::EndFormerKeys(id, pin) => self.end_former_keys(stamp, id, pin),
+            NodeAction::PlaceManager(id, place) => self.place_manager(stamp, id, place),
+            NodeAction::Describe(id, said) => self.describe_node(stamp, id, *said),
+            NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
+            NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
+            NodeAction::ChangeSeat(id, raft_id, change) => {
+                self.change_seat(stamp, (id, raft_id), change)
+            }
+            NodeAction::Update(update) => self.update_node(stamp, update),
+            NodeAction::Confirm(id, known) => self.confirm_node(stamp, id, known),
+            NodeAction::Remove(id, force) => self.remove_node(stamp, id, force),
+            NodeAction::Report(reports) => Ok(self.report_nodes(stamp, reports)),
+        }
+    }
+
+    fn act_on_keys(&mut self, stamp: &mut Stamp, action: KeysAction) -> Acted {
+        match action {
+            KeysAction::WantEpochAfter(epoch) => Ok(self.want_epoch_after(epoch)),
+            KeysAction::UseEpoch(next) => {
+                self.use_epoch(next);
+                Ok(Outcome::Done)
+            }
+            KeysAction::DropEpochsBefore(epoch) => Ok(self.drop_epochs_before(epoch)),
+            KeysAction::Reseal(resealed) => {
+                self.reseal_all(resealed);
+                Ok(Outcome::Done)
+            }
+            KeysAction::SetAutolock(key) => self.set_autolock(stamp, key),
+            KeysAction::RotateUnlockKey(key) => self.rotate_unlock_key(stamp, key),
+            KeysAction::ActivateUnlockKey(key) => self.activate_unlock_key(stamp, key),
+        }
+    }
+
+    fn act_on_cluster(&mut self, stamp: &mut Stamp, action: ClusterAction) -> Acted {
+        match action {
+            ClusterAction::Create(first) => self.create_cluster(stamp, *first),
+            ClusterAction::RaiseLevel(raise) => {
+                self.raise_level(stamp, raise);
+                Ok(Outcome::Done)
+            }
+            ClusterAction::ForceNewCluster(id) => Ok(self.force_new_cluster(stamp, id)),
+            ClusterAction::RotateToken(role, sealed) => self.rotate_token(stamp, role, sealed),
+            ClusterAction::CreateToken(new) => self.create_token(stamp, new),
+            ClusterAction::RevokeToken(id) => self.revoke_token(stamp, id),
+            ClusterAction::Backup(step) => self.backup(stamp, step),
+            ClusterAction::Configure(change) => self.configure(stamp, change),
+            ClusterAction::Root(step) => self.root_step(stamp, step),
+            ClusterAction::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Decides which actions a follower may send to the leader.
+
+use super::Action;
+use crate::id::NodeId;
+use crate::node::seat::SeatChange;
+use crate::state::command::{KeysAction, NodeAction};
+
+impl Action {
+    /// Whether only the leader may propose this. A new data key must be sent ahead of its entry by
+    /// the manager that generated it, and the steps of a role change rest on the leader's heartbeats.
+    pub fn is_leader_only(&self) -> bool {
+        let Self::Node(NodeAction::ChangeSeat(_, _, change)) = self else {
+            return matches!(self, Self::Keys(KeysAction::UseEpoch(_)));
+        };
+        !matches!(
+            change,
+            SeatChange::Admit { .. } | SeatChange::AddKey { .. } | SeatChange::UseKey(_)
+        )
+    }
+
+    /// Whether the leader accepts this from a follower. Only a member itself may replace its peer
+    /// key; otherwise a manager could keep access after its removal by using another one's seat.
+    pub fn may_come_from(&self, follower: NodeId, is_member: impl Fn(u64) -> bool) -> bool {
+        if self.is_leader_only() {
+            return false;
+        }
+        let Self::Node(NodeAction::ChangeSeat(id, raft_id, change)) = self else { return true };
+        if matches!(change, SeatChange::Admit { .. }) {
+            !is_member(*raft_id)
+        } else {
+            *id == follower
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! What a change adds to the memory that the state takes and to the tasks that run, and which changes are refused for it.
+//! Judged before a command is proposed: the state machine applies whatever is in the log.
+
+use std::sync::Arc;
+
+use crate::access::{Names, Need, Rights, Verb};
+use crate::id::ServiceId;
+use crate::labels::Labels;
+use crate::limits::{SHARE_FOR_ROOT, TASK_UNIT_BYTES, TASKS_MAX};
+use crate::name::{Folded, Named};
+use crate::secret::{object_bytes, version_bytes};
+use crate::service::{FailureAction, Service, ServiceSpec, Update};
+use crate::state::State;
+use crate::state::command::{
+    Action, Actor, NewObject, NewVersion, NodeAction, SecretAction, ServiceAction,
+};
+use crate::state::table::Table;
+use crate::time::Timestamp;
+
+/// What a change adds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Growth {
+    pub memory_bytes: u64,
+    pub tasks: u64,
+}
+
+impl Growth {
+    /// Returns a percentage of the memory budget and of the most tasks.
+    pub fn share(memory_budget: u64, percent: u8) -> Self {
+        let part = |whole: u64| (whole / 100).saturating_mul(percent.into());
+        Self { memory_bytes: part(memory_budget), tasks: part(TASKS_MAX) }
+    }
+
+    /// Both together.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self {
+            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
+            tasks: self.tasks.saturating_add(other.tasks),
+        }
+    }
+
+    /// What is left without one of them.
+    #[must_use]
+    pub fn without(self, other: Self) -> Self {
+        Self {
+            memory_bytes: self.memory_bytes.saturating_sub(other.memory_bytes),
+            tasks: self.tasks.saturating_sub(other.tasks),
+        }
+    }
+}
+
+/// A change for which there is no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoRoom {
+    #[error(
+        "secrets, configs and services take {used} bytes of memory, {budget} are allowed: remove some, or raise --memory-budget"
+    )]
+    Memory { used: u64, budget: u64 },
+    #[error(
+        "all services together would have {asked} tasks, at most {most} are run (large ones count as several): scale services down, or remove some"
+    )]
+    Tasks { asked: u64, most: u64 },
+    #[error(
+        "the secrets, configs and services of your prefix would take {used} bytes of memory, and its share is {share}: remove some, or ask an operator to raise --prefix-share"
+    )]
+    MemoryShare { used: u64, share: u64 },
+    #[error(
+        "the services of your prefix would have {asked} tasks, and its share is {share} (large ones count as several): scale services down, or ask an operator to raise --prefix-share"
+    )]
+    TaskShare { asked: u64, share: u64 },
+}
+
+impl State {
+    /// What an action adds. What takes something away, or its place, adds nothing.
+    pub fn growth(&self, action: &Action) -> Growth {
+        let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
+        let sum = |all: &mut dyn Iterator<Item = u64>| memory(all.fold(0, u64::saturating_add));
+        // New labels take the place of the old ones.
+        let relabelled = |new: Option<&Labels>, old: Option<&Labels>| {
+            let old = old.map_or(0, Labels::memory_bytes);
+            memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
+        };
+        match action {
+            Action::Secret(SecretAction::Create(_, objects)) => {
+                sum(&mut objects.iter().map(NewObject::memory_bytes))
+            }
+            Action::Secret(SecretAction::Rotate(_, versions)) => {
+                sum(&mut versions.iter().map(NewVersion::memory_bytes))
+            }
+            Action::Secret(SecretAction::Update(class, update)) => {
+                let object = self.of_class(*class).get(update.id);
+                relabelled(update.labels.as_ref(), object.map(|object| &object.labels))
+            }
+            Action::Node(NodeAction::Update(update)) => {
+                let node = self.node(update.id);
+                relabelled(update.labels.as_ref(), node.map(|node| &node.labels))
+            }
+            Action::Service(ServiceAction::Create(_, spec)) => self.growth_of(None, spec),
+            // What the service was before is kept.
+            Action::Service(ServiceAction::Update(update)) => {
+                self.growth_of(Some(update.id), &update.spec)
+            }
+            Action::Service(ServiceAction::Rollback(id, _)) => {
+                let service = self.services().get(id.object());
+                let back = service.and_then(|service| service.previous.as_deref());
+                let growth = back.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
+                Growth { memory_bytes: 0, ..growth }
+            }
+            Action::Secret(_)
+            | Action::Service(_)
+            | Action::Node(_)
+            | Action::Keys(_)
+            | Action::Cluster(_)
+            | Action::Access(_)
+            | Action::Audit(_) => Growth::default(),
+        }
+    }
+
+    /// Of a specification for a new service, or for one that is there.
+    fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
+        let nodes = self.nodes().count();
+        let known = known.and_then(|id| self.services().get(id.object()));
+        let (before, own) =
+            (known.map_or(0, |one| tasks_of_service(one, nodes)), tasks_of(spec, nodes));
+        let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
+            let current = tasks_of(&known.spec, nodes);
+            // An update that changes nothing keeps the older way back.
+            let older = known.previous.as_deref().filter(|_| current == own);
+            current.max(older.map_or(0, |older| tasks_of(older, nodes)))
+        });
+        let tasks = own.max(back).saturating_sub(before);
+        Growth { memory_bytes: spec.memory_bytes(), tasks }
+    }
+
+    /// Refuses a change that adds something past the budget, or past the most tasks. `all` is what all changes add that are
+    /// under way, this one among them. The last tenth is root's: nobody else can keep root from rotating a secret, or from
+    /// running a service.
+    pub fn refuse_without_room(
+        &self,
+        actor: Option<&Actor>,
+        (own, all): (Growth, Growth),
+        memory_budget: u64,
+    ) -> Result<(), NoRoom> {
+        let is_root = actor.is_some_and(|actor| self.is_root(actor.caller));
+        let open =
+            |most: u64| if is_root { most } else { most.saturating_sub(most / SHARE_FOR_ROOT) };
+        if own.memory_bytes > 0 {
+            let used = self.whole_memory_bytes().saturating_add(all.memory_bytes);
+            let budget = open(memory_budget);
+            if used > budget {
+                return Err(NoRoom::Memory { used, budget });
+            }
+        }
+        if own.tasks > 0 {
+            let nodes = self.nodes().count();
+            let wanted = self.services().iter().map(|service| tasks_of_service(service, nodes));
+            let (asked, most) = (wanted.fold(all.tasks, u64::saturating_add), open(TASKS_MAX));
+            if asked > most {
+                return Err(NoRoom::Tasks { asked, most });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Returns the prefixes that a change is charged to: those of the bindings that allow it. A
+    /// caller with the right over all names has none.
+    pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
+        if rights.bindings().all(|binding| binding.names.is_all()) {
+            return Vec::new();
+        }
+        let prefix = |need: Need| {
+            let is_limited = need.verb == Verb::Write && !rights.may(need.verb, need.kind, "*");
+            rights.binding_for(&need).filter(|_| is_limited).map(|binding| binding.names.clone())
+        };
+        Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
+    }
+
+    /// Refuses a change that takes a prefix past its share. `under_way` includes this change.
+    ///
+    /// The share belongs to the widest prefix that any binding has. Otherwise a team's lead could
+    /// multiply it by granting narrower ones.
+    pub fn refuse_past_share(
+        &self,
+        prefix: &Names,
+        own: Growth,
+        under_way: &[(Names, Growth)],
+        share: Growth,
+    ) -> Result<(), NoRoom> {
+        let sum = |names: &Names| {
+            let within = under_way.iter().filter(|(other, _)| names.covers(other.as_str()));
+            within.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
+        };
+        let most = self.whole_memory_bytes().saturating_add(sum(&Names::all()).memory_bytes);
+        if own.tasks == 0 && most <= share.memory_bytes {
+            return Ok(());
+        }
+        let team = self.team_of(prefix.as_str()).unwrap_or(prefix);
+        let Growth { memory_bytes: used, tasks: asked } = self.usage_of(team).with(sum(team));
+        if own.memory_bytes > 0 && used > share.memory_bytes {
+            return Err(NoRoom::MemoryShare { used, share: share.memory_bytes });
+        }
+        if own.tasks > 0 && asked > share.tasks {
+            return Err(NoRoom::TaskShare { asked, share: share.tasks });
+        }
+        Ok(())
+    }
+
+    /// Returns the widest names of any binding that cover a name or a prefix, other than `*`.
+    pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
+        let all = self.policy().bindings().map(|binding| &binding.names);
+        let wider = all.filter(|names| !names.is_all() && names.covers(name));
+        wider.min_by_key(|names| names.prefix().len())
+    }
+
+    fn usage_of(&self, names: &Names) -> Growth {
+        let nodes = self.nodes().count();
+        let values = named(self.secrets(), names).chain(named(self.configs(), names));
+        let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
+        let services = named(self.services(), names).map(|service| Growth {
+            memory_bytes: service.memory_bytes(),
+            tasks: tasks_of_service(service, nodes),
+        });
+        values.chain(services).fold(Growth::default(), Growth::with)
+    }
+}
+
+fn named<'a, T: Named>(table: &'a Table<T>, names: &'a Names) -> impl Iterator<Item = &'a Arc<T>> {
+    let from = table.named_from(&Folded::of(names.prefix()), None);
+    from.take_while(|(name, _)| names.covers(name.as_str())).map(|(_, object)| object)
+}
+
+fn rolls_back(spec: &ServiceSpec) -> bool {
+    spec.update.on_failure == FailureAction::Rollback
+}
+
+/// An automatic rollback asks nobody, so the room for it stays taken until the update is over.
+fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
+    let may_go_back =
+        rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::goes_on);
+    let back = service.previous.as_deref().filter(|_| may_go_back);
+    tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
+}
+
+/// Returns how many tasks a specification counts as. A global one has one on each node.
+///
+/// Each task is sent its whole specification and holds a version of each grant, so a large one
+/// counts as several. A service without tasks still costs the scheduler as much as one.
+fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
+    let tasks =
+        if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
+    tasks.max(1).saturating_mul(spec.memory_bytes().div_ceil(TASK_UNIT_BYTES))
+}
+
+impl NewObject {
+    fn memory_bytes(&self) -> u64 {
+        object_bytes(&self.labels).saturating_add(version_bytes(&self.sealed))
+    }
+}
+
+impl NewVersion {
+    fn memory_bytes(&self) -> u64 {
+        version_bytes(&self.sealed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::Caller;
+    use crate::id::{NodeId, ObjectId};
+    use crate::name::ServiceName;
+    use crate::secret::Class;
+    use crate::service::tests::{grant, granting, spec};
+    use crate::state::command::{NodeUpdate, UpdateObject, UpdateService};
+    use crate::state::tests::{at, cluster, create_secret};
+
+    const LONG: u64 = 10_000;
+
+    fn labels(bytes: u64) -> Labels {
+        let value = "v".repeat(usize::try_from(bytes).unwrap());
+        Labels::parse([("k".to_owned(), value)].into()).unwrap()
+    }
+
+    fn service() -> ServiceId {
+        ServiceId::from_entropy([8; 17])
+    }
+
+    /// Changes that bring so many bytes of labels.
+    fn changes(bytes: u64) -> [Action; 4] {
+        let labels = || Some(labels(bytes));
+        let web = || Box::new(ServiceSpec { labels: labels().unwrap(), ..spec("web") });
+        let (id, node) = (ObjectId::from_entropy([5; 17]), NodeId::from_entropy([2; 17]));
+        let object = UpdateObject { id, expected: None, labels: labels(), limit: None };
+        let (expected, role, availability) = (None, None, None);
+        let node = NodeUpdate { id: node, expected, role, availability, labels: labels() };
+        let update = UpdateService { id: service(), expected: None, spec: web() };
+        [
+            Action::Secret(SecretAction::Update(Class::Secret, object)),
+            Action::Node(NodeAction::Update(node)),
+            Action::Service(ServiceAction::Create(service(), web())),
+            Action::Service(ServiceAction::Update(update)),
+        ]
+    }
+
+    #[test]
+    fn whatever_grows_is_counted_before_and_after_it_is_applied() {
+        let mut state = cluster();
+        state.run(2, at(11, create_secret(5, "a")));
+        for (index, action) in (3..).zip(changes(LONG)) {
+            let (before, growth) = (state.whole_memory_bytes(), state.growth(&action));
+            assert!(growth.memory_bytes >= LONG, "{growth:?}");
+            state.run(index, at(12, action));
+            let grown = state.whole_memory_bytes() - before;
+            assert_eq!(grown, growth.memory_bytes, "entry {index}");
+        }
+        let [object, node, ..] = changes(LONG / 2);
+        assert_eq!([object, node].map(|less| state.growth(&less)), [Growth::default(); 2]);
+        let twice = granting("web", vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")]);
+        assert!(twice.memory_bytes() > spec("web").memory_bytes());
+    }
+
+    #[test]
+    fn the_last_tenth_of_the_memory_is_roots() {
+        let state = cluster();
+        let used = state.whole_memory_bytes();
+        let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::NOBODY });
+        let grown = |memory_bytes| [Growth { memory_bytes, tasks: 0 }; 2].into();
+        for (actor, most) in
+            [(actor(Caller::Root), 1_000), (actor(Caller::Operator), 900), (None, 900)]
+        {
+            let room = |more| state.refuse_without_room(actor.as_ref(), grown(more), 1_000);
+            assert_eq!(room(most - used), Ok(()), "{actor:?}");
+            let refused = NoRoom::Memory { used: most + 1, budget: most };
+            assert_eq!(room(most - used + 1), Err(refused), "{actor:?}");
+        }
+        let (none, much) = (Growth::default(), Growth { memory_bytes: 9_999, tasks: 9 });
+        assert_eq!(state.refuse_without_room(None, (none, much), 1_000), Ok(()));
+        assert_eq!(much.with(much).without(much), much);
+    }
+    #[test]
+    fn all_services_together_have_a_bound_for_their_tasks() {
+        let mut state = cluster();
+        let of = |replicas| Box::new(ServiceSpec { replicas, ..spec("web") });
+        let create = |n: u8, name: &str, replicas| {
+            let name = ServiceName::parse(name).unwrap();
+            let spec = Box::new(ServiceSpec { name, ..*of(replicas) });
+            Action::Service(ServiceAction::Create(ServiceId::from_entropy([n; 17]), spec))
+        };
+        let scale = |replicas| {
+            Action::Service(ServiceAction::Update(UpdateService {
+                id: service(),
+                expected: None,
+                spec: of(replicas),
+            }))
+        };
+        let root = Actor { caller: Some(Caller::Root), ..Actor::NOBODY };
+        let judge = |state: &State, actor: Option<&Actor>, action: &Action| {
+            let growth = state.growth(action);
+            state.refuse_without_room(actor, (growth, growth), u64::MAX)
+        };
+        let most = TASKS_MAX - TASKS_MAX / SHARE_FOR_ROOT;
+        state.run(2, at(11, create(8, "web", 10)));
+        state.run(3, at(11, create(9, "api", most - 20)));
+        let refused = Err(NoRoom::Tasks { asked: most + 1, most });
+        for (action, expected) in [
+            (create(10, "db", 10), Ok(())),
+            (create(10, "db", 11), refused),
+            (scale(20), Ok(())),
+            (scale(21), refused),
+            (scale(0), Ok(())),
+        ] {
+            assert_eq!(judge(&state, None, &action), expected, "{action:?}");
+            assert_eq!(judge(&state, Some(&root), &action), Ok(()), "{action:?}");
+        }
+        // The way back is no way around it.
+        state.run(4, at(12, scale(0)));
+        state.run(5, at(12, create(10, "db", 11)));
+        let back = Action::Service(ServiceAction::Rollback(service(), None));
+        assert_eq!(judge(&state, None, &back), refused);
+        state.run(
+            6,
+            at(12, Action::Service(ServiceAction::Remove(ServiceId::from_entropy([10; 17])))),
+        );
+        assert_eq!(judge(&state, None, &back), Ok(()));
+    }
+}

@@ -1,0 +1,38 @@
+//! The kinds of objects.
+
+use std::fmt;
+
+use crate::secret::class::Class;
+
+/// What kind of object a refusal or an event is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ObjectKind {
+    Secret,
+    Service,
+    Config,
+    Node,
+    Cluster,
+    Token,
+}
+
+impl From<Class> for ObjectKind {
+    fn from(class: Class) -> Self {
+        match class {
+            Class::Secret => Self::Secret,
+            Class::Config => Self::Config,
+        }
+    }
+}
+
+impl fmt::Display for ObjectKind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Secret => "secret",
+            Self::Service => "service",
+            Self::Config => "config",
+            Self::Node => "node",
+            Self::Cluster => "swarm",
+            Self::Token => "token",
+        })
+    }
+}

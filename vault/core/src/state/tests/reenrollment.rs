@@ -1,0 +1,128 @@
+//! Nodes that were away: the same again without their files, and a cluster that slept.
+
+use super::nodes::{change, node, node_id};
+use super::*;
+use crate::cluster::join_token::{NewToken, TokenDigest};
+use crate::cluster::root::NodeTrust;
+use crate::id::TokenId;
+use crate::node::{Engine, Node};
+use crate::state::command::{ClusterAction, Issued, NodeAction, NodeUpdate};
+
+/// A cluster with a worker of the number 3 whose certificate ends at that second.
+fn with_worker(end_secs: u64) -> State {
+    let mut state = cluster();
+    let worker = Node { certificate_end_secs: end_secs, ..node(3, Role::Worker) };
+    state.run(6, at(20, Action::Node(NodeAction::Admit(Box::new(worker)))));
+    state
+}
+
+fn bound_token(n: u8) -> Action {
+    let (id, digest) = (TokenId::from_entropy(entropy(77)), TokenDigest([7; 32]));
+    let (role, ttl_secs, uses_max) = (Role::Worker, None, Some(1));
+    let returning = Some(node_id(n));
+    Action::Cluster(ClusterAction::CreateToken(NewToken {
+        id,
+        role,
+        digest,
+        ttl_secs,
+        uses_max,
+        returning,
+    }))
+}
+
+#[test]
+fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
+    let mut state = with_worker(100);
+    let missing = state.run(7, at(21, bound_token(9)));
+    assert!(matches!(missing, Outcome::Refused(Refusal::NotFound { .. })), "{missing:?}");
+    state.run(8, at(21, bound_token(3)));
+    let token = Some(TokenId::from_entropy(entropy(77)));
+    let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
+    let update = NodeUpdate { role: None, labels: Some(labels.clone()), ..change(3, Role::Worker) };
+    state.run(9, at(22, Action::Node(NodeAction::Update(update))));
+    let again = || {
+        let new = Node { pins: vec![KeyPin([99; 32])], token, ..node(8, Role::Worker) };
+        Action::Node(NodeAction::Admit(Box::new(new)))
+    };
+    for index in [10, 11] {
+        let joined = state.run(index, at(23, again()));
+        assert_eq!(joined, Outcome::Created(vec![node_id(3).object()]), "asked again, the same");
+    }
+    let back = state.node(node_id(3)).unwrap();
+    assert_eq!((&back.labels, back.pins.as_slice()), (&labels, &[KeyPin([99; 32])][..]));
+    assert!(state.node(node_id(8)).is_none() && state.nodes().count() == 2);
+    let other = Node { pins: vec![KeyPin([98; 32])], token, ..node(8, Role::Worker) };
+    let used_up = state.run(12, at(24, Action::Node(NodeAction::Admit(Box::new(other)))));
+    assert!(matches!(used_up, Outcome::Refused(Refusal::TokenWorthless { .. })), "{used_up:?}");
+    // Made a manager meanwhile, it is none by a token.
+    let mut state = with_worker(100);
+    state.run(8, at(21, bound_token(3)));
+    state.run(9, at(22, Action::Node(NodeAction::Update(change(3, Role::Manager)))));
+    let refused = state.run(10, at(23, again()));
+    assert_eq!(refused, Outcome::Refused(Refusal::NodeIsManager { id: node_id(3) }));
+}
+
+#[test]
+fn a_worker_that_comes_back_by_its_token_is_known_by_what_it_brings() {
+    let mut state = with_worker(100);
+    state.run(8, at(21, bound_token(3)));
+    state.run(9, at(22, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Ready)]))));
+    let brought = Node {
+        level: Level(2),
+        pins: vec![KeyPin([99; 32])],
+        certificate: "new".into(),
+        certificate_end_secs: 200,
+        token: Some(TokenId::from_entropy(entropy(77))),
+        engine: Some(Engine { request: vec![1] }),
+        trust: NodeTrust { asked_secs: Some(7), ..NodeTrust::default() },
+        ..node(8, Role::Worker)
+    };
+    state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(brought.clone())))));
+    let back = Node::clone(state.node(node_id(3)).unwrap());
+    let (id, meta, hostname) = (node_id(3), back.meta, "host-3".to_owned());
+    assert_eq!(back, Node { id, meta, hostname, status: NodeStatus::Down, ..brought });
+}
+
+const DAY: u64 = 86_400;
+
+fn late(day: u64) -> Timestamp {
+    Timestamp::from_nanos(day * DAY * 1_000_000_000)
+}
+
+fn renew(n: u8, key: u8, role: Role) -> Action {
+    let issued = Issued {
+        pin: KeyPin([key; 32]),
+        certificate: String::new(),
+        end_secs: 500 * DAY,
+        role,
+        request: Vec::new(),
+        issuer: coffer_pki::rotation::Generation(1),
+    };
+    Action::Node(NodeAction::Renew(node_id(n), issued, None))
+}
+
+#[test]
+fn a_cluster_that_slept_past_all_certificates_notices_it_once() {
+    let woke = |state: &State| state.cluster().unwrap().roots.woke_secs;
+    let woken = 400 * DAY;
+    let mut state = with_worker(90 * DAY);
+    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
+    state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
+    let run = |state: &mut State, index, at, action| {
+        state.run(index, Command { at, ..super::at(0, action) })
+    };
+    run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
+    assert_eq!(woke(&state), 0, "a worker alone says nothing of the cluster");
+    run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
+    assert_eq!(woke(&state), woken);
+    // Who renews again, or later, slept no more.
+    run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
+    assert_eq!(woke(&state), woken);
+    // It was let back: the others were there all the time.
+    let mut state = with_worker(90 * DAY);
+    let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
+    state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));
+    state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
+    state.run(9, Command { at: late(400), ..at(0, renew(4, 40, Role::Manager)) });
+    assert_eq!(woke(&state), 0);
+}
