@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use coffer_core::name::SecretName;
 use coffer_pki::login::is_addr;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use crate::human::os_error;
 use crate::private_file::{self, WriteError};
@@ -22,17 +22,23 @@ const CURRENT: &str = "current";
 pub(crate) struct ContextName(String);
 
 /// One cluster, and how its user logs in.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
 pub(crate) struct Context {
+    /// The name of its file.
+    #[serde(skip, default = "ContextName::unnamed")]
     pub(crate) name: ContextName,
     /// `HOST:PORT` of managers, tried in this order.
+    #[serde(rename = "Addresses")]
     pub(crate) addrs: Vec<String>,
     /// The API root in PEM: only a manager with a certificate of it is believed.
     pub(crate) root: String,
     pub(crate) identity: String,
     /// A private SSH key, or the public key of one in the agent.
+    #[serde(rename = "SSHKey")]
     pub(crate) ssh_key: PathBuf,
     /// In its place: the provider of OIDC. A program has neither.
+    #[serde(rename = "OIDC")]
     pub(crate) provider: Option<String>,
     /// When the last login ends by itself: nanoseconds since 1970.
     pub(crate) session_until: i64,
@@ -62,6 +68,10 @@ pub(crate) enum ContextError {
 }
 
 impl ContextName {
+    fn unnamed() -> Self {
+        Self(String::new())
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, ContextError> {
         if text == LOCAL {
             return Err(ContextError::BuiltIn);
@@ -95,18 +105,9 @@ impl Context {
     }
 
     fn parse(name: &ContextName, text: &[u8]) -> Option<Self> {
-        let fields: Value = serde_json::from_slice(text).ok()?;
-        let addr = |one: &Value| one.as_str().filter(|addr| is_addr(addr)).map(str::to_owned);
-        let addrs: Option<Vec<_>> = fields["Addresses"].as_array()?.iter().map(addr).collect();
-        Some(Self {
-            name: name.clone(),
-            addrs: addrs.filter(|addrs| !addrs.is_empty())?,
-            root: fields["Root"].as_str()?.to_owned(),
-            identity: fields["Identity"].as_str()?.to_owned(),
-            ssh_key: fields["SSHKey"].as_str()?.into(),
-            provider: fields["OIDC"].as_str().map(str::to_owned),
-            session_until: fields["SessionUntil"].as_i64()?,
-        })
+        let context = Self { name: name.clone(), ..serde_json::from_slice(text).ok()? };
+        (!context.addrs.is_empty() && context.addrs.iter().all(|addr| is_addr(addr)))
+            .then_some(context)
     }
 
     /// Writes it, in the place of one with its name.
@@ -115,15 +116,9 @@ impl Context {
     }
 
     fn to_text(&self) -> String {
-        let fields = json!({
-            "Addresses": self.addrs,
-            "Root": self.root,
-            "Identity": self.identity,
-            "SSHKey": self.ssh_key.to_string_lossy(),
-            "OIDC": self.provider,
-            "SessionUntil": self.session_until,
-        });
-        format!("{fields:#}\n")
+        // Only a path that is not UTF-8 could fail.
+        let ssh_key = self.ssh_key.to_string_lossy().into_owned().into();
+        serde_json::to_string_pretty(&Self { ssh_key, ..self.clone() }).unwrap_or_default() + "\n"
     }
 }
 

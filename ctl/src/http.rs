@@ -1,20 +1,11 @@
-//! One question by HTTP/1.1, on a connection of its own, with a deadline and a bound on the answer.
-//!
-//! The answer is put together in a buffer that is wiped. The parts that it comes in are the library's, which wipes nothing.
+//! HTTP requests of the command line, with its deadline, its size limit and its error messages.
 
-use std::fmt::Write as _;
-use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::time::Duration;
 
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
-use zeroize::Zeroizing;
 
 use crate::human::os_error;
 
@@ -30,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// What was answered.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
-    body: Zeroizing<Vec<u8>>,
+    body: coffer_http::Body,
 }
 
 /// Why there is no answer.
@@ -57,9 +48,14 @@ impl HttpError {
     pub(crate) fn unreachable(error: &io::Error) -> Self {
         Self::Unreachable(os_error(error))
     }
+}
 
-    fn broken(error: &hyper::Error) -> Self {
-        Self::Broken(error.to_string())
+impl From<coffer_http::HttpError> for HttpError {
+    fn from(error: coffer_http::HttpError) -> Self {
+        match error {
+            coffer_http::HttpError::Protocol(error) => Self::Broken(error.to_string()),
+            coffer_http::HttpError::TooLarge(_) => Self::TooLarge,
+        }
     }
 }
 
@@ -73,53 +69,10 @@ where
 {
     let asking = async {
         let stream = connecting.await.map_err(|error| HttpError::unreachable(&error))?;
-        exchange(stream, request).await
+        let (head, body) = coffer_http::send(stream, request).await?.into_parts();
+        Ok(Answer { status: head.status, body: coffer_http::read(body, ANSWER_BYTES_MAX).await? })
     };
     timeout(ANSWER_DEADLINE, asking).await.unwrap_or(Err(HttpError::Late))
-}
-
-async fn exchange<S>(stream: S, request: Request<String>) -> Result<Answer, HttpError>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let shaken = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = shaken.map_err(|error| HttpError::broken(&error))?;
-    // Ends with the sender and the answer.
-    drop(tokio::spawn(connection));
-    let answer = sender.send_request(request).await.map_err(|error| HttpError::broken(&error))?;
-    Ok(Answer { status: answer.status(), body: read(answer.into_body()).await? })
-}
-
-async fn read(mut body: Incoming) -> Result<Zeroizing<Vec<u8>>, HttpError> {
-    let (mut parts, mut length) = (Vec::new(), 0);
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let frame = frame.map_err(|error| HttpError::broken(&error))?;
-        let Ok(part) = frame.into_data() else { continue };
-        length += part.len();
-        if length > ANSWER_BYTES_MAX {
-            return Err(HttpError::TooLarge);
-        }
-        parts.push(part);
-    }
-    // Of its whole length from the beginning: growing would leave copies behind.
-    let mut whole = Zeroizing::new(Vec::with_capacity(length));
-    for part in parts {
-        whole.extend_from_slice(&part);
-    }
-    Ok(whole)
-}
-
-/// A text as it stands in a path or a query. Slashes stay.
-pub(crate) fn quoted(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
-    text.bytes().fold(String::with_capacity(text.len()), |mut quoted, byte| {
-        if is_plain(byte) {
-            quoted.push(char::from(byte));
-        } else {
-            write!(quoted, "%{byte:02X}").expect("a string takes every text");
-        }
-        quoted
-    })
 }
 
 #[cfg(test)]
@@ -166,11 +119,5 @@ mod tests {
         let request = Request::get("/").body(String::new()).unwrap();
         let error = ask(connecting, request).await.err();
         assert_eq!(error, Some(HttpError::Unreachable("entity not found".to_owned())));
-    }
-
-    #[test]
-    fn a_path_is_written_so_that_it_stays_one() {
-        assert_eq!(quoted("a/b-1.2"), "a/b-1.2");
-        assert_eq!(quoted("a b?c#%\u{e4}"), "a%20b%3Fc%23%25%C3%A4");
     }
 }

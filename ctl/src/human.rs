@@ -2,7 +2,7 @@
 
 use std::io;
 
-use coffer_core::time::{Civil, Timestamp};
+use coffer_core::time::Timestamp;
 
 pub(crate) const NS_PER_SEC: i64 = 1_000_000_000;
 const DAYS_PER_WEEK: u64 = 7;
@@ -36,45 +36,28 @@ pub(crate) fn age(now_ns: i64, at_ns: i64) -> String {
     format!("{} ago", duration(now_ns.saturating_sub(at_ns)))
 }
 
-fn civil(ns: i64) -> Civil {
-    Civil::from(Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0)))
-}
-
-fn date(at: &Civil) -> String {
-    format!("{:04}-{:02}-{:02}", at.year, at.month, at.day)
-}
-
-/// The time of day, with as many digits of a second as are needed.
-fn time(at: &Civil) -> String {
-    let (hour, minute) = (at.second_of_day / 3_600, at.second_of_day / 60 % 60);
-    let clock = format!("{hour:02}:{minute:02}:{:02}", at.second_of_day % 60);
-    let fraction = format!("{:09}", at.nanos);
-    match fraction.trim_end_matches('0') {
-        "" => clock,
-        digits => format!("{clock}.{digits}"),
-    }
+fn timestamp(ns: i64) -> Timestamp {
+    Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0))
 }
 
 /// RFC 3339 in UTC with up to nine digits of a second: `2026-11-20T20:31:12.518797996Z`.
 pub(crate) fn rfc3339(ns: i64) -> String {
-    let at = civil(ns);
-    format!("{}T{}Z", date(&at), time(&at))
+    timestamp(ns).short()
 }
 
 /// The same without parts of a second, for when something ends: `2026-11-20T20:31:12Z`.
 pub(crate) fn to_the_second(ns: i64) -> String {
-    rfc3339(ns - ns % NS_PER_SEC)
+    timestamp(ns).to_second()
 }
 
 /// The same with all nine digits, so that lines stand in columns: `2026-11-20T20:31:12.500000000Z`.
 pub(crate) fn rfc3339_fixed(ns: i64) -> String {
-    Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0)).to_string()
+    timestamp(ns).to_string()
 }
 
 /// The form of `inspect --pretty`: `2026-11-20 20:31:12.518797996 +0000 utc`.
 pub(crate) fn pretty_time(ns: i64) -> String {
-    let at = civil(ns);
-    format!("{} {} +0000 utc", date(&at), time(&at))
+    rfc3339(ns).replace('T', " ").replace('Z', " +0000 utc")
 }
 
 /// `1 secret, 2 configs, 0 services, 3 nodes`.

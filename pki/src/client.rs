@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use data_encoding::HEXUPPER;
 use ring::digest;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -46,8 +47,7 @@ impl Holder {
 
     /// The serial number as `openssl x509 -serial` has it.
     pub fn serial_text(&self) -> String {
-        let digits = self.serial.iter().map(|byte| format!("{byte:02X}"));
-        digits.collect::<Vec<_>>().concat()
+        HEXUPPER.encode(&self.serial)
     }
 }
 

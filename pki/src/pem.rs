@@ -1,5 +1,8 @@
 //! PEM, read strictly: blocks of one kind, nothing around them but blank lines, no headers, canonical base64.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+
 /// Text that is not the PEM that was expected. Tells the line, never what stands there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
@@ -24,9 +27,6 @@ pub const SYSTEM_BUNDLES: [&str; 3] = [
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 /// Characters of base64 in a line.
 const LINE: usize = 64;
-const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-/// What each byte stands for as a digit.
-const VALUES: [Option<u8>; 256] = values();
 
 /// The certificates of a bundle, in DER: one at least. Line ends may be of either kind.
 pub fn pem_to_der(pem: &str) -> Result<Vec<Vec<u8>>, PemError> {
@@ -59,93 +59,28 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
 
 /// Writes one block.
 pub(crate) fn format(kind: &str, der: &[u8]) -> String {
-    let digits: Vec<char> = der.chunks(3).flat_map(encode).collect();
+    let digits: Vec<char> = STANDARD.encode(der).chars().collect();
     let lines: String = digits.chunks(LINE).flat_map(|line| line.iter().chain(&['\n'])).collect();
     format!("-----BEGIN {kind}-----\n{lines}-----END {kind}-----\n")
 }
 
-/// One to three bytes as four characters.
-pub(crate) fn encode(three: &[u8]) -> [char; 4] {
-    let mut padded = [0_u8; 4];
-    padded.iter_mut().skip(1).zip(three).for_each(|(to, byte)| *to = *byte);
-    let number = u32::from_be_bytes(padded);
-    let digit = |shift: u32| {
-        let value = usize::try_from(number.wrapping_shr(shift) & 63).unwrap_or_default();
-        DIGITS.get(value).copied().map_or('=', char::from)
-    };
-    match three.len() {
-        1 => [digit(18), digit(12), '=', '='],
-        2 => [digit(18), digit(12), digit(6), '='],
-        _ => [digit(18), digit(12), digit(6), digit(0)],
-    }
-}
-
-#[expect(
-    clippy::as_conversions,
-    clippy::indexing_slicing,
-    clippy::arithmetic_side_effects,
-    reason = "evaluated by the compiler alone: a mistake does not build"
-)]
-const fn values() -> [Option<u8>; 256] {
-    let mut values = [None; 256];
-    let mut value = 0_u8;
-    while value < 64 {
-        values[DIGITS[value as usize] as usize] = Some(value);
-        value += 1;
-    }
-    values
-}
-
-fn value_of(digit: u8) -> Option<u8> {
-    VALUES.get(usize::from(digit)).copied().flatten()
-}
-
 fn is_base64(line: &str) -> bool {
-    line.bytes().all(|byte| byte == b'=' || value_of(byte).is_some())
+    line.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
 }
 
-/// Canonical base64 alone: padded, and what is padded with is zero.
+/// Accepts only canonical base64: padded, with zero in the unused bits.
 pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
-    let (groups, rest) = digits.as_bytes().as_chunks::<4>();
-    if !rest.is_empty() {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(groups.len().saturating_mul(3));
-    let mut is_over = false;
-    for group in groups {
-        let padding = group.iter().rev().take_while(|byte| **byte == b'=').count();
-        if is_over || padding > 2 {
-            return None;
-        }
-        is_over = padding > 0;
-        let mut number = 0_u32;
-        for byte in group.iter().take(4_usize.checked_sub(padding)?) {
-            number = number.wrapping_shl(6) | u32::from(value_of(*byte)?);
-        }
-        number = number.wrapping_shl(u32::try_from(padding).ok()?.wrapping_mul(6));
-        let [_, three @ ..] = number.to_be_bytes();
-        let (kept, dropped) = three.split_at_checked(3_usize.checked_sub(padding)?)?;
-        if dropped.iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(kept);
-    }
-    Some(bytes)
+    STANDARD.decode(digits).ok()
 }
 
 /// Base64 for URLs, without padding (RFC 7515).
 pub fn encode_url(bytes: &[u8]) -> String {
-    let digits: String = bytes.chunks(3).flat_map(encode).filter(|digit| *digit != '=').collect();
-    digits.replace('+', "-").replace('/', "_")
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The same back: each text has one spelling.
+/// The reverse. Each value has exactly one accepted spelling.
 pub(crate) fn decode_url(digits: &str) -> Option<Vec<u8>> {
-    if digits.contains(['+', '/', '=']) {
-        return None;
-    }
-    let padding = "=".repeat(digits.len().wrapping_neg() % 4);
-    decode(&[digits.replace('-', "+").replace('_', "/"), padding].concat())
+    URL_SAFE_NO_PAD.decode(digits).ok()
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Public keys of nodes: a point of P-256, and the digest of it that a node's record keeps.
 
+use std::fmt;
+
+use data_encoding::HEXLOWER;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use ring::digest;
-use std::fmt;
 
 /// Bytes of an uncompressed point of P-256.
 pub const POINT_BYTES: usize = 65;
@@ -94,7 +96,7 @@ impl KeyDigest {
 
 impl fmt::Debug for KeyDigest {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(to, "{byte:02x}"))
+        to.write_str(&HEXLOWER.encode(&self.0))
     }
 }
 

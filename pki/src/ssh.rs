@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use ring::digest::{SHA256, SHA512, digest};
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA512,
@@ -25,14 +27,13 @@ impl Fingerprint {
     /// Takes `SHA256:...`.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix("SHA256:")?;
-        pem::decode(&format!("{digits}="))?.try_into().ok().map(Self)
+        STANDARD_NO_PAD.decode(digits).ok()?.try_into().ok().map(Self)
     }
 }
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digits = self.0.chunks(3).flat_map(pem::encode).filter(|digit| *digit != '=');
-        write!(out, "SHA256:{}", digits.collect::<String>())
+        write!(out, "SHA256:{}", STANDARD_NO_PAD.encode(self.0))
     }
 }
 

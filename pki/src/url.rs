@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use percent_encoding::percent_decode_str;
+
 /// Bytes that an address may have.
 pub const URL_BYTES_MAX: usize = 2_048;
 const SCHEME: &str = "https://";
@@ -92,16 +94,11 @@ impl fmt::Display for HttpsUrl {
     }
 }
 
-/// Text in which `%XX` stands for a byte.
+/// Decodes `%XX`. Unlike a browser, it refuses a `%` that two hexadecimal digits do not follow.
 pub fn percent_decoded(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2).filter(|(two, _)| !two.starts_with('+'))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    let decoded = percent_decode_str(text).decode_utf8().ok()?;
+    text.split('%').skip(1).all(is_escape).then(|| decoded.into_owned())
 }
 
 /// Host and port; `None` for a port that is none.

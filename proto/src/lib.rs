@@ -3,6 +3,7 @@
 //!
 //! Named only at the edges, which `tests/tests/structure/places.rs` lists.
 
+mod accessors;
 pub mod bound;
 pub mod codec;
 

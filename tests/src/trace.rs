@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use data_encoding::HEXLOWER;
+
 use crate::scratch::random_number;
 
 /// Bytes of the pattern that a trace repeats.
@@ -67,7 +69,7 @@ impl Trace {
     /// A trace of known bytes, of 16 at least.
     pub fn of(bytes: &[u8]) -> Self {
         assert!(bytes.len() >= PERIOD, "shorter ones are found everywhere");
-        let lower: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let lower: String = HEXLOWER.encode(bytes);
         let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
         for letters in [b"+/", b"-_"] {
             forms.extend((0..3).map(|shift| base64(&bytes[shift..], letters)));

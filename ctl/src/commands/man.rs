@@ -1,18 +1,85 @@
-//! `coffer man`: manual pages, for `make install` and those who make packages.
+//! `coffer man`: manual pages, for `make install` and for packagers.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
+use clap::Command;
+use clap::builder::Resettable;
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
+
+use crate::args;
 use crate::exit::Failure;
-use crate::{args, man};
 
-/// Writes a file for each command into a directory that is there.
+/// `make uninstall` recognizes our pages by this line.
+const MARK: &str = ".\\\" Written by coffer man.\n";
+
+/// Writes a page for each visible command into an existing directory.
 pub(crate) fn write(directory: &Path) -> Result<(), Failure> {
-    for (name, text) in man::pages(args::command()) {
-        let path = directory.join(name);
-        fs::write(&path, text).map_err(|error| {
+    for command in commands() {
+        let path = directory.join(Man::new(command.clone()).get_filename());
+        page(command).and_then(|text| fs::write(&path, text)).map_err(|error| {
             Failure::new(format_args!("cannot write {}: {error}", path.display()))
         })?;
     }
     Ok(())
+}
+
+fn commands() -> Vec<Command> {
+    let mut root = args::command().disable_help_subcommand(true);
+    root.build();
+    let (mut all, mut open) = (Vec::new(), vec![root]);
+    while let Some(command) = open.pop() {
+        open.extend(command.get_subcommands().filter(|inner| !inner.is_hide_set()).cloned());
+        all.push(command);
+    }
+    all
+}
+
+fn page(command: Command) -> io::Result<Vec<u8>> {
+    let mut end = Roff::new();
+    // The library would join the lines of the examples into one paragraph.
+    if let Some(examples) = command.get_after_help() {
+        end.control("SH", ["NOTES"]).control("nf", []).text([roman(examples.to_string())]);
+        end.control("fi", []);
+    }
+    end.control("SH", ["SEE ALSO"]).text([roman("coffer(1), cofferd(8)")]);
+    let mut text = Vec::from(MARK);
+    let man = Man::new(command.after_help(Resettable::Reset));
+    man.source(concat!("Coffer ", env!("CARGO_PKG_VERSION"))).render(&mut text)?;
+    end.to_writer(&mut text)?;
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn each_visible_command_has_a_page_with_its_help() {
+        let named = |command: Command| {
+            let name = Man::new(command.clone()).get_filename();
+            (name, String::from_utf8(page(command).unwrap()).unwrap())
+        };
+        let pages: BTreeMap<_, _> = commands().into_iter().map(named).collect();
+        for hidden in ["coffer-complete.1", "coffer-man.1", "coffer-help.1"] {
+            assert!(!pages.contains_key(hidden), "{hidden}");
+        }
+        for (page, expected) in [
+            ("coffer.1", "Manage secrets: "),
+            ("coffer-swarm-ca-log.1", MARK),
+            ("coffer-secret-rm.1", "coffer\\-secret\\-rm \\- Remove one or more secrets"),
+            ("coffer-secret-create.1", "Secret labels"),
+            ("coffer-secret-create.1", "COFFER_HOST"),
+            ("coffer-config-rm.1", ".nf\nExample:\n  coffer config rm nginx\n.fi\n"),
+            ("coffer-run.1", "Exits with what the command exits with"),
+            ("coffer-completion.1", "fish"),
+        ] {
+            assert!(pages[page].contains(expected), "{expected:?} is not in:\n{}", pages[page]);
+        }
+        let refused = "\\-\\-endpoint\\-mode";
+        assert!(!pages["coffer-service-update.1"].contains(refused), "hidden flags are shown");
+    }
 }

@@ -1,8 +1,10 @@
 //! The log of what was issued: what it keeps, and what it notices.
 
+use data_encoding::HEXLOWER;
+use proptest::prelude::*;
+
 use super::*;
 use crate::tests::fixture::{DAY, HOUR, NODE, NOW, Root, new_key, plan, to_pem};
-use proptest::prelude::*;
 
 fn facts(number: u8) -> Facts {
     Facts {
@@ -90,7 +92,7 @@ fn a_record_is_written_as_it_always_was_and_reads_in_no_other_way() {
         let bytes = Record::after(6, CHAIN_START, NOW, Facts { serial, ..facts(7) }).encode();
         assert_eq!(Record::decode(&bytes).is_some(), reads, "{bytes:?}");
     }
-    let digest = Digest::of(&bytes).0.map(|byte| format!("{byte:02x}")).concat();
+    let digest = HEXLOWER.encode(&Digest::of(&bytes).0);
     let written = (bytes.len(), digest);
     assert_eq!(written, (GOLDEN.0, GOLDEN.1.to_owned()));
 }

@@ -12,14 +12,18 @@ use bench::figures::{Latencies, Table, median};
 use bench::load::{connections, load};
 use bench::wire::Wire;
 use clap::Parser;
-use coffer_proto::v1::access_client::AccessClient;
-use coffer_proto::v1::secrets_client::SecretsClient;
-use coffer_proto::v1::{self, GrantRequest, ListValuesRequest, RevokeRequest, UpdateIdentityRequest};
-use serde_json::json;
-use tokio::task::JoinSet;
-use coffer_core::access::{Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb};
+use coffer_core::access::{
+    Binding, FOREVER, Identity, Kind, Login, Names, Policy, Role, SubjectName, Verb,
+};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::time::Timestamp;
+use coffer_proto::v1::access_client::AccessClient;
+use coffer_proto::v1::secrets_client::SecretsClient;
+use coffer_proto::v1::{
+    self, GrantRequest, ListValuesRequest, RevokeRequest, UpdateIdentityRequest,
+};
+use serde_json::json;
+use tokio::task::JoinSet;
 
 const IDENTITIES: u32 = 1_000;
 const BINDINGS_EACH: u32 = 10;

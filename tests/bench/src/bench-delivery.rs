@@ -17,7 +17,10 @@ use coffer_proto::spec::{Grant, ServiceSpec};
 use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::swarm_client::SwarmClient;
-use coffer_proto::v1::{CreateServiceRequest, CreateValuesRequest, InspectSwarmRequest, JoinTokensRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec};
+use coffer_proto::v1::{
+    CreateServiceRequest, CreateValuesRequest, InspectSwarmRequest, JoinTokensRequest, NewValue,
+    NewVersion, RotateValuesRequest, ValueSpec,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -87,7 +90,8 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
         }
     }
     let threads = std::num::NonZeroUsize::MIN;
-    let options = coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(Nobody), alone: None };
+    let options =
+        coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(Nobody), alone: None };
     let system = coffer_fusefs::FileSystem::start(options)?;
     let content = Arc::new(coffer_memory::Guarded::filled(64, |room| room.fill(1))?);
     let (before, kernel) = (own_memory(), kernel_memory());

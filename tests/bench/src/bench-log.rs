@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use bench::figures::{Latencies, Table, median};
 use bench::machine::Meter;
 use clap::Parser;
-use serde_json::json;
-use tokio::runtime::Runtime;
 use coffer_os::entropy;
 use coffer_storage::diskkey::DiskKey;
 use coffer_storage::folder::RealFolder;
 use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission};
+use serde_json::json;
+use tokio::runtime::Runtime;
 
 /// Bytes of the bare loop's file; it goes round.
 const BARE_BYTES: u64 = 64 << 20;

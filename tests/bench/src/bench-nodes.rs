@@ -15,7 +15,10 @@ use clap::Parser;
 use coffer_proto::v1::nodes_client::NodesClient;
 use coffer_proto::v1::roots_client::RootsClient;
 use coffer_proto::v1::swarm_client::SwarmClient;
-use coffer_proto::v1::{InspectSwarmRequest, JoinTokensRequest, ListNodesRequest, NodeState, RootStatusRequest, RotateRootRequest};
+use coffer_proto::v1::{
+    InspectSwarmRequest, JoinTokensRequest, ListNodesRequest, NodeState, RootStatusRequest,
+    RotateRootRequest,
+};
 use rustix::process::setpriority_process;
 use serde_json::json;
 use tokio::runtime::Handle;

@@ -6,6 +6,7 @@ use std::hint::black_box;
 use coffer_tests::scratch::random_number;
 use coffer_tests::trace::{Place, may_read_memory_of};
 use coffer_tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
+use data_encoding::HEXLOWER;
 
 /// A short password, a page and a bit, and nearly the most.
 const SIZES: [usize; 3] = [40, 5_000, 500_000];
@@ -179,7 +180,7 @@ fn the_search_finds_any_piece_in_any_form() {
     let trace = Trace::new();
     let value = trace.value(300);
     let own = std::process::id();
-    let hexadecimal: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hexadecimal: String = HEXLOWER.encode(value);
     let pieces = [value[3..18].to_vec(), value[100..117].to_vec(), hexadecimal[7..22].into()];
     for (count, piece) in pieces.iter().enumerate() {
         for shift in 0..8 {

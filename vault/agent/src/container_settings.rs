@@ -7,7 +7,7 @@ use coffer_service_spec::docker;
 use serde_json::{Map, Value, json};
 
 use super::filling::Filler;
-use super::run_error::RunError;
+use super::task_start::RunError;
 
 /// What is written as templates in paths and names of volumes is filled in for the task, as Docker does it.
 pub(super) fn filled(

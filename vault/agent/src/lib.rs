@@ -18,7 +18,6 @@ mod private_images;
 pub mod pulse;
 mod reports;
 mod run;
-mod run_error;
 pub mod session;
 mod takeover;
 mod task_content;

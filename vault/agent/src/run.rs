@@ -24,8 +24,8 @@ use super::handed_over_task::{self, HandedOverTask, Record, SavedBackend};
 use super::health::{self, Condition};
 use super::logs::Logs;
 use super::reports::Reports;
-use super::run_error::RunError;
 use super::task_files::{DeliveredFiles, Files};
+use super::task_start::RunError;
 use super::task_versions::TaskVersions;
 use super::work::Work;
 

@@ -7,7 +7,7 @@ use coffer_fusefs::{File, FileName, Inside};
 
 use super::delivery::{DeliveredDirectory, ReplaceError};
 use super::filling::{Filled, Filler, Part};
-use super::run_error::RunError;
+use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
 
 /// Where tasks see secrets and configs.

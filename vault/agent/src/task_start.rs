@@ -5,27 +5,77 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use coffer_core::secret::Class;
 use coffer_core::service::assignment::Assignment;
 use coffer_core::service::task::ContainerStatus;
 use coffer_core::service::{
-    ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, TaskSpec,
+    ContainerError, ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, SpecError,
+    TaskSpec,
 };
-use coffer_fusefs::{Inside, PidNamespace};
+use coffer_fusefs::{FileNameError, Inside, PidNamespace};
+use coffer_manager::ValueError;
 use coffer_runner::{
-    Container, ContainerSpec, LaunchSpec, RunningTask, SecretVariable, TaskMounts, TaskUser,
+    BridgeError, Container, ContainerSpec, LaunchError, LaunchSpec, LimitError, RunningTask,
+    SecretVariable, TaskMounts, TaskUser,
 };
 use tokio::sync::watch;
 
+use super::budget::OverBudget;
 use super::containers::WAY;
-use super::delivery::Reader;
-use super::filling::Filler;
-use super::private_images::{self, Credential};
+use super::delivery::{DeliveryError, Reader, ReplaceError};
+use super::filling::{FillError, Filler};
+use super::image_credentials::{self, NoCredentials};
+use super::private_images::{self, Credential, ImageError};
 use super::run::{Begun, Job};
-use super::run_error::RunError;
 use super::task_files::{DeliveredFiles, Files, links, owner};
 use super::task_versions::TaskVersions;
 use super::work::Work;
-use super::{container_settings, health, image_credentials};
+use super::{container_settings, health};
+
+/// Why a task does not start.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RunError {
+    #[error(
+        "this node's daemon is rootless and has one user for its tasks: leave the service's user out"
+    )]
+    OneUser,
+    #[error(transparent)]
+    Budget(#[from] OverBudget),
+    #[error(transparent)]
+    Image(#[from] ImageError),
+    #[error(transparent)]
+    Limit(#[from] LimitError),
+    #[error("this node runs no images: start its daemon with --runner docker")]
+    NoEngine,
+    #[error("{0} not found: {1}")]
+    Missing(Class, String),
+    #[error("{class} {name}")]
+    Value { class: Class, name: String, source: ValueError },
+    #[error("{class} {name}")]
+    Template { class: Class, name: String, source: FillError },
+    #[error("environment and host name of the task")]
+    Filling(#[from] FillError),
+    #[error("the host name that a template gave is none")]
+    Hostname,
+    #[error(transparent)]
+    Registry(#[from] NoCredentials),
+    #[error(transparent)]
+    Container(#[from] ContainerError),
+    #[error(transparent)]
+    Network(#[from] BridgeError),
+    #[error(transparent)]
+    Links(#[from] SpecError),
+    #[error("target {0}: {1}")]
+    Target(String, FileNameError),
+    #[error("starting the task failed")]
+    Delivery(#[from] DeliveryError),
+    #[error("starting the task failed")]
+    Admit(#[source] std::io::Error),
+    #[error("starting the task failed")]
+    Launch(#[from] LaunchError),
+    #[error("starting the task failed")]
+    Replace(#[source] ReplaceError),
+}
 
 /// A task with its templates filled in.
 pub(super) struct Prepared {

@@ -6,7 +6,7 @@ use coffer_core::service::Grant;
 use coffer_core::service::assignment::{Assignment, ValueKey};
 use coffer_core::service::task::Held;
 
-use super::run_error::RunError;
+use super::task_start::RunError;
 use super::work::{Value, Values};
 
 /// In which versions a task has what it was granted, and up to which change that is known.

@@ -20,7 +20,7 @@ use crate::node::membership::Roster;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
 use crate::state::DeliveryTroubles;
-use crate::time::{Civil, Timestamp};
+use crate::time::Timestamp;
 
 /// How the warning of a missing leader begins: `coffer` knows it by that.
 pub const NO_LEADER: &str = "there is no leader";
@@ -442,8 +442,7 @@ fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
 
 /// As in `2026-11-20`.
 fn day(secs: u64) -> String {
-    let at = Civil::from(Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)));
-    format!("{:04}-{:02}-{:02}", at.year, at.month, at.day)
+    format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
 }
 
 fn clocks(facts: &Facts, all: &mut Vec<Warning>) {

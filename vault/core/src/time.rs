@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use time::{Date, Month, OffsetDateTime};
+
 /// Nanoseconds since 1970 in UTC. Good until the year 2554.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(u64);
@@ -18,15 +20,11 @@ impl Timestamp {
         let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
         let ([year, month, day], [hour, minute, second]) =
             (numbers(date, '-')?, numbers(time, ':')?);
-        if !(1970..2262).contains(&year) || hour >= 24 || minute >= 60 || second >= 60 {
-            return None;
-        }
-        let parts = [(days(year, month, day)?, 86_400), (hour, 3_600), (minute, 60), (second, 1)];
-        let secs: u64 = parts.into_iter().map(|(count, secs)| count.saturating_mul(secs)).sum();
-        let at = Self(secs.saturating_mul(1_000_000_000));
-        // There is no 30 February.
-        let civil = Civil::from(at);
-        ((civil.year, civil.month, civil.day) == (year, month, day)).then_some(at)
+        let small = |number: u16| u8::try_from(number).ok();
+        let month = Month::try_from(small(month)?).ok()?;
+        let date = Date::from_calendar_date(year.into(), month, small(day)?).ok()?;
+        let at = date.with_hms(small(hour)?, small(minute)?, small(second)?).ok()?.assume_utc();
+        at.unix_timestamp_nanos().try_into().ok().filter(|_| year < 2262).map(Self)
     }
 
     /// Nanoseconds since the start of 1970.
@@ -69,7 +67,7 @@ pub fn lifetime(secs: u64) -> String {
     format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
 }
 
-fn numbers(text: &str, between: char) -> Option<[u64; 3]> {
+fn numbers(text: &str, between: char) -> Option<[u16; 3]> {
     let number = |part: &str| {
         let is_number = part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
         part.parse().ok().filter(|_| is_number)
@@ -82,53 +80,14 @@ fn numbers(text: &str, between: char) -> Option<[u64; 3]> {
     clippy::arithmetic_side_effects,
     reason = "each has four digits at most, and the year is 1970 or later"
 )]
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let leap_days = year / 4 - year / 100 + year / 400;
-    (year * 365 + leap_days + (153 * month + 2) / 5 + day).checked_sub(719_469)
-}
-
-/// A moment by the calendar, in UTC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Civil {
-    pub year: u64,
-    pub month: u64,
-    pub day: u64,
-    pub second_of_day: u64,
-    pub nanos: u64,
-}
-
-impl From<Timestamp> for Civil {
-    /// Counts days in eras of 400 years that begin on the first of March, where leap days come last.
-    fn from(at: Timestamp) -> Self {
-        const ERA: u64 = 146_097;
-        let days = (at.secs() / 86_400).saturating_add(719_468);
-        let (era, day) = (days / ERA, days % ERA);
-        let leaps = (day / 1_460).saturating_sub(day / 36_524).saturating_add(day / 146_096);
-        let year = day.saturating_sub(leaps) / 365;
-        let before = year.saturating_mul(365).saturating_add(year / 4).saturating_sub(year / 100);
-        let day = day.saturating_sub(before);
-        let month = day.saturating_mul(5).saturating_add(2) / 153;
-        let first = month.saturating_mul(153).saturating_add(2) / 5;
-        // January and February are the last months of such a year.
-        let is_late = month >= 10;
-        let year = era.saturating_mul(400).saturating_add(year).saturating_add(is_late.into());
-        Self {
-            year,
-            month: if is_late { month.saturating_sub(9) } else { month.saturating_add(3) },
-            day: day.saturating_sub(first).saturating_add(1),
-            second_of_day: at.secs() % 86_400,
-            nanos: at.nanos() % 1_000_000_000,
-        }
-    }
-}
-
 /// As in RFC 3339, with all nine digits, so that texts sort as moments do.
 impl fmt::Display for Timestamp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Civil { year, month, day, second_of_day, nanos } = Civil::from(*self);
-        let (hour, minute, second) =
-            (second_of_day / 3_600, second_of_day / 60 % 60, second_of_day % 60);
+        let at = OffsetDateTime::from_unix_timestamp_nanos(self.0.into());
+        let at = at.expect("the calendar goes to the year 9999");
+        let ((year, month, day), (hour, minute, second, nanos)) =
+            (at.to_calendar_date(), at.to_hms_nano());
+        let month = u8::from(month);
         write!(out, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
     }
 }

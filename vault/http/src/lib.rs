@@ -1,3 +1,81 @@
-//! The HTTP client.
+//! The one HTTP/1.1 client: one request on a stream that the caller has connected. It follows no
+//! redirect, and the caller sets the deadline.
 
 pub mod unix;
+
+use std::future::poll_fn;
+use std::pin::Pin;
+
+use hyper::body::{Body as _, Bytes, Incoming};
+use hyper::client::conn::http1;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tokio::io::{AsyncRead, AsyncWrite};
+use zeroize::Zeroizing;
+
+const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+
+/// A whole body, which is wiped when it is dropped. The parts that it arrived in are hyper's.
+pub type Body = Zeroizing<Vec<u8>>;
+
+/// Why there is no response.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    #[error("it does not speak HTTP as it should")]
+    Protocol(#[from] hyper::Error),
+    #[error("its answer has more than {0} bytes")]
+    TooLarge(usize),
+}
+
+/// Sends a request, and returns the response with a body that is still to be read.
+pub async fn send(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    request: Request<String>,
+) -> Result<Response<Incoming>, HttpError> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // It ends with the sender and the response.
+    drop(tokio::spawn(connection));
+    Ok(sender.send_request(request).await?)
+}
+
+/// Returns the next part of a body, or `None` at its end.
+pub async fn next(body: &mut Incoming) -> Result<Option<Bytes>, HttpError> {
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
+        if let Ok(data) = frame?.into_data() {
+            return Ok(Some(data));
+        }
+    }
+    Ok(None)
+}
+
+/// Reads a whole body of at most `bytes_max` bytes.
+pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Body, HttpError> {
+    let (mut parts, mut length) = (Vec::new(), 0);
+    while let Some(part) = next(&mut body).await? {
+        length += part.len();
+        if length > bytes_max {
+            return Err(HttpError::TooLarge(bytes_max));
+        }
+        parts.push(part);
+    }
+    // Allocated once: a buffer that grows would leave copies behind.
+    Ok(Zeroizing::new(parts.concat()))
+}
+
+/// Percent-encodes text for a path or a query. Slashes stay.
+pub fn quoted(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_text_stays_one_path() {
+        assert_eq!(quoted("a/b-1.2"), "a/b-1.2");
+        assert_eq!(quoted("a b?c#%\u{e4}"), "a%20b%3Fc%23%25%C3%A4");
+    }
+}

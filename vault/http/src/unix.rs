@@ -1,21 +1,19 @@
 //! HTTP over a Unix socket of this machine: one connection for each question. For Docker's engine and its plugins.
 
-use std::fmt::Write as _;
-use std::future::poll_fn;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::{Body, Bytes, Incoming};
-use hyper::client::conn::http1;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+
+use crate::{Body, HttpError};
 
 /// One question that can be answered at once.
 const CALL_MAX: Duration = Duration::from_mins(1);
@@ -32,8 +30,8 @@ pub enum LocalError {
         #[source]
         source: io::Error,
     },
-    #[error("it does not speak HTTP as it should")]
-    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    Http(#[from] HttpError),
     #[error("the question cannot be written")]
     Request(#[from] hyper::http::Error),
     /// In its own words.
@@ -41,8 +39,6 @@ pub enum LocalError {
     Refused { status: StatusCode, text: String },
     #[error("no answer within {} s", .0.as_secs())]
     Late(Duration),
-    #[error("the answer has more than {ANSWER_BYTES_MAX} bytes")]
-    TooLarge,
     #[error("the answer is no JSON")]
     Json(#[from] serde_json::Error),
     #[error("the answer lacks {0}")]
@@ -63,18 +59,9 @@ impl LocalError {
 #[derive(Debug, Clone)]
 pub struct Local(Arc<Path>);
 
-/// Text as it stands in a query.
+/// Percent-encodes text for Docker's API. The colons in an image's name stay.
 pub fn quoted(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/:".contains(&byte);
-    text.bytes().fold(String::new(), |mut quoted, byte| {
-        if is_plain(byte) {
-            quoted.push(char::from(byte));
-        } else {
-            // Into a string nothing fails.
-            write!(quoted, "%{byte:02X}").ok();
-        }
-        quoted
-    })
+    crate::quoted(text).replace("%3A", ":")
 }
 
 impl Local {
@@ -116,10 +103,7 @@ impl Local {
         (kind, body): (&str, String),
         header: Option<(&str, &str)>,
     ) -> Result<Incoming, LocalError> {
-        let stream = TokioIo::new(self.connect().await?);
-        let (mut sender, connection) = http1::handshake(stream).await?;
-        // Ends with the sender and the answer.
-        drop(tokio::spawn(connection));
+        let stream = self.connect().await?;
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -129,7 +113,7 @@ impl Local {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let answer = sender.send_request(request.body(body)?).await?;
+        let answer = crate::send(stream, request.body(body)?).await?;
         let status = answer.status();
         if status.is_success() {
             return Ok(answer.into_body());
@@ -148,7 +132,7 @@ impl Local {
         path: &str,
         body: (&str, String),
         patience: Duration,
-    ) -> Result<Vec<u8>, LocalError> {
+    ) -> Result<Body, LocalError> {
         let asking = async { read(self.open(method, path, body).await?).await };
         timeout(patience, asking).await.map_err(|_| LocalError::Late(patience))?
     }
@@ -164,27 +148,21 @@ impl Local {
         let answer = self.answer(method, path, (JSON, body), CALL_MAX).await?;
         Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
     }
+
+    /// The same for an answer of a known shape.
+    pub async fn ask_for<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<T, LocalError> {
+        Ok(serde_json::from_value(self.ask(method, path, body).await?)?)
+    }
 }
 
-/// The next part of an answer; none at its end.
-pub async fn next(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> {
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
-        if let Ok(data) = frame?.into_data() {
-            return Ok(Some(data));
-        }
-    }
-    Ok(None)
-}
-
-pub async fn read(mut body: Incoming) -> Result<Vec<u8>, LocalError> {
-    let mut answer = Vec::new();
-    while let Some(data) = next(&mut body).await? {
-        if answer.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err(LocalError::TooLarge);
-        }
-        answer.extend_from_slice(&data);
-    }
-    Ok(answer)
+/// Reads a whole body, up to the size that Docker needs.
+pub async fn read(body: Incoming) -> Result<Body, LocalError> {
+    Ok(crate::read(body, ANSWER_BYTES_MAX).await?)
 }
 
 #[cfg(test)]

@@ -39,9 +39,8 @@ use super::leadership::{self, follow_office, yield_office};
 use super::machine::{Machine, Shelf, View};
 use super::members::{self, MemberChange, MemberChangeError, Standing};
 use super::network::{Door, Envelope, ForwardError, Heard, Late, Network, Peers};
-use super::opened_log::{LogKeys, OpenedLog, open_log};
 use super::reads::{Distance, Freshness, Reads};
-use super::start_error::StartError;
+use super::start::{LogKeys, OpenedLog, StartError, open_log};
 use super::types::{Member, Proposal, ServerMetrics, Types};
 
 /// Until Raft is asked again for a snapshot that it may have forgotten.

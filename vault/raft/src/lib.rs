@@ -12,10 +12,9 @@ mod leadership;
 mod machine;
 mod members;
 mod network;
-mod opened_log;
 mod reads;
 mod recover;
-mod start_error;
+mod start;
 mod store;
 mod types;
 
@@ -33,7 +32,7 @@ pub use members::{MemberChange, MemberChangeError, MemberStatus, Standing};
 pub use network::{Door, carried_from, carried_to};
 pub use reads::Freshness;
 pub use recover::{Remains, Store};
-pub use start_error::StartError;
+pub use start::StartError;
 pub use store::EntryError;
 
 #[cfg(test)]

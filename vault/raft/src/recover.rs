@@ -20,7 +20,7 @@ use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
 use super::machine::{Done, Machine, Shelf, View, write_view};
-use super::start_error::StartError;
+use super::start::StartError;
 use super::store::LogStore;
 use super::types::{LeaderId, LogId, StoredMembership, Vote, sole_voter};
 

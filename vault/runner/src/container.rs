@@ -12,6 +12,7 @@ mod networks;
 mod output;
 mod place;
 mod plan;
+mod replies;
 mod silence;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use std::path::PathBuf;
 pub use engine::{Engine, NODE_LABEL, TASK_LABEL, VolumeUser};
 pub(super) use helper::run;
 pub use networks::{BridgeError, NetworkPool};
+pub use replies::{ContainerState, Inspected};
 use serde_json::Value;
 pub use silence::watch_silence;
 
@@ -28,8 +30,7 @@ use super::driver::{self, Helper};
 use super::error::LaunchError;
 use super::launch::CONTAINER;
 use super::limits::{CONTAINER_START_MAX, IMAGE_PULL_MAX};
-use super::task::{RunningTask, answer, unexpected};
-use super::task_parts::TaskMounts;
+use super::task::{RunningTask, TaskMounts, answer, unexpected};
 use plan::Plan;
 
 /// A container as the caller describes it.

@@ -17,7 +17,7 @@ use super::error::IntoErrno;
 use super::launch::{LAUNCH, NAME, SELF};
 use super::limits::{REAP_MAX, REQUESTS_QUEUED_MAX};
 use super::line::Line;
-use super::task_parts::{TaskExit, TaskMounts};
+use super::task::{TaskExit, TaskMounts};
 
 /// Reports that a caller may still have to read: ready, started, failed.
 const REPORTS_QUEUED_MAX: usize = 4;

@@ -22,18 +22,17 @@ mod seccomp;
 mod spec;
 pub mod supervisor;
 mod task;
-mod task_parts;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
-    BridgeError, Container, ContainerSpec, Engine, NODE_LABEL, NetworkPool, TASK_LABEL, VolumeUser,
-    test_of, watch_silence,
+    BridgeError, Container, ContainerSpec, ContainerState, Engine, Inspected, NODE_LABEL,
+    NetworkPool, TASK_LABEL, VolumeUser, test_of, watch_silence,
 };
 pub use error::{LaunchError, Step};
 pub use limits::{IMAGE_PULL_MAX, SPEC_BYTES_MAX};
 pub use message::DecodeError;
 pub use spec::{LaunchSpec, SecretVariable, SpecError, TaskUser};
 pub use task::{
-    Prepared, Probed, Prober, RunningTask, StopError, StopHandle, TaskOutput, Ties, launch,
+    Prepared, Probed, Prober, RunningTask, StopError, StopHandle, TaskExit, TaskMounts, TaskOutput,
+    Ties, launch,
 };
-pub use task_parts::{TaskExit, TaskMounts};

@@ -15,7 +15,34 @@ use super::driver::{self, Helper, Ways};
 use super::error::{IntoErrno, LaunchError};
 use super::limits::{HANDSHAKE_MAX, REAP_MAX};
 use super::spec::{CheckedSpec, LaunchSpec};
-use super::task_parts::{TaskExit, TaskMounts};
+
+/// Detached mounts that become directories of a task, read-only.
+#[derive(Debug)]
+pub struct TaskMounts {
+    /// `/run/secrets`.
+    pub secrets: OwnedFd,
+    /// `/run/configs`, if there are any.
+    pub configs: Option<OwnedFd>,
+}
+
+impl From<OwnedFd> for TaskMounts {
+    fn from(secrets: OwnedFd) -> Self {
+        Self { secrets, configs: None }
+    }
+}
+
+/// How a task ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TaskExit {
+    Exited(i32),
+    Signalled(i32),
+    /// The kernel killed it at its own limit, or at that of all tasks.
+    OutOfMemory {
+        is_at_own_limit: bool,
+    },
+    /// Its helper died or failed first; the task died with it, and its own end is not known.
+    Lost(String),
+}
 
 /// Sets a task up to the point where only its command is missing.
 ///

@@ -8,6 +8,7 @@ pub mod fields;
 pub mod given;
 pub mod message;
 mod message_error;
+pub mod objects;
 mod service;
 
 pub use service::Service;

@@ -11,11 +11,11 @@ use rustix::io::Errno;
 
 use super::target::{Found, Target};
 use crate::args::ImportArgs;
+use crate::client::Labels;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
-use crate::objects::Labels;
 use crate::plaintext::Plaintext;
 
 /// Why a directory gives nothing.

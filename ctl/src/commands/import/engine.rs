@@ -11,8 +11,8 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use zeroize::Zeroizing;
 
+use crate::client::Labels;
 use crate::http::{self, HttpError};
-use crate::objects::Labels;
 
 /// The way to it.
 pub(super) struct Engine(PathBuf);

@@ -9,11 +9,11 @@ use super::dotenv::{self, DotenvError, Variable};
 use super::target::{Found, Target};
 use super::value_of;
 use crate::args::ImportArgs;
+use crate::client::Labels;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
-use crate::objects::Labels;
 use crate::plaintext;
 
 /// What is to be known about a value that Compose would have filled in.

@@ -1,11 +1,11 @@
 //! The KV engine of Vault and OpenBao in both its versions: where a secret is, what the answers say, and what its keys are
 //! called here. Asks nobody.
 
+use coffer_http::quoted;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::json;
-use crate::http::quoted;
 
 /// Where a KV engine is mounted, and how it keeps its secrets.
 #[derive(Debug, PartialEq, Eq)]

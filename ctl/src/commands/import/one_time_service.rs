@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use coffer_core::secret::Class;
+use coffer_http::quoted;
 use hyper::{Method, StatusCode};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use serde_json::{Value, json};
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep};
 
 use super::engine::{Engine, EngineError, Listed};
 use crate::chance;
-use crate::http::quoted;
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
 use crate::plaintext::{Plaintext, ReadError};
@@ -200,7 +200,7 @@ mod tests {
         let secret = Listed {
             id: "s1".to_owned(),
             name: "db".to_owned(),
-            labels: crate::objects::Labels::new(),
+            labels: crate::client::Labels::new(),
             data: zeroize::Zeroizing::new(Vec::new()),
             obstacle: None,
         };

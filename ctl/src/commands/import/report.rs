@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use coffer_core::secret::Class;
 
+use crate::client::Labels;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::template::TemplateError;
 
 const COLUMNS: &[Column] = &[

@@ -7,11 +7,10 @@ use coffer_core::secret::Class;
 
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, Labels, Rotation, Traits};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::Format;
-use crate::objects::{Labels, Rotation, Traits};
 use crate::out;
 use crate::plaintext::{Plaintext, ReadError};
 

@@ -13,12 +13,12 @@ use super::server::{Address, Server};
 use super::target::{Found, Target};
 use super::value_of;
 use crate::args::ImportVaultArgs;
+use crate::client::Labels;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::http::HttpError;
 use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
-use crate::objects::Labels;
 use crate::{out, plaintext, tls};
 
 /// Bytes of a token: those that carry all their rights in themselves have some kilobytes.

@@ -119,7 +119,7 @@ fn read(file: &Path) -> Result<Zeroizing<String>, CredentialError> {
 }
 
 async fn ask_github(url: &str, bearer: &str, audience: &str) -> Result<String, Failure> {
-    let url = web::with_query(url, &format!("audience={}", http::quoted(audience)));
+    let url = web::with_query(url, &format!("audience={}", coffer_http::quoted(audience)));
     let header = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {bearer}")));
     let (Ok(url), Ok(mut header)) = (HttpsUrl::parse(&url), header) else {
         return Err(CredentialError::GitHub.into());

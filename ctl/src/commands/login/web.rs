@@ -67,7 +67,8 @@ pub(super) fn with_query(url: &str, query: &str) -> String {
 
 /// As a query, or as the body of a form.
 pub(super) fn form(fields: &[(&str, &str)]) -> String {
-    let fields = fields.iter().map(|(name, value)| format!("{name}={}", http::quoted(value)));
+    let fields =
+        fields.iter().map(|(name, value)| format!("{name}={}", coffer_http::quoted(value)));
     fields.collect::<Vec<_>>().join("&")
 }
 

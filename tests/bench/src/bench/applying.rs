@@ -4,17 +4,19 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coffer_core::state::command::{ClusterAction, SecretAction, Action, Command, CreateCluster, NewObject, Outcome};
 use coffer_core::cluster::Cluster;
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, ObjectId};
+use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
-use coffer_core::keys::seal::{Epoch, Sealed};
-use coffer_core::state::State;
-use coffer_core::time::Timestamp;
 use coffer_core::secret::{Class, Meta, VersionLimit};
+use coffer_core::state::State;
+use coffer_core::state::command::{
+    Action, ClusterAction, Command, CreateCluster, NewObject, Outcome, SecretAction,
+};
+use coffer_core::time::Timestamp;
 
 /// Creations that are timed.
 const TIMED: usize = 20_000;
@@ -139,10 +141,10 @@ fn cluster() -> Action {
         level_version: String::new(),
         unlock_key: None,
         lock_version: 0,
-pending_unlock_key: None,
+        pending_unlock_key: None,
         api_root: None,
         audit: coffer_core::audit::Heads::default(),
-settings: coffer_core::cluster::settings::Settings::default(),
+        settings: coffer_core::cluster::settings::Settings::default(),
         roots: coffer_core::cluster::root::Roots::default(),
         backups: coffer_core::cluster::backups::Backups::default(),
     };

@@ -8,10 +8,10 @@ use coffer_proto::v1::nodes_client::NodesClient;
 use rustix::process::Signal;
 use tonic::Status;
 
-use crate::wire::Wire;
 use crate::creates::Creator;
 use crate::daemon::Daemon;
 use crate::etcd::{Etcd, Getter, Putter};
+use crate::wire::Wire;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -74,7 +74,8 @@ impl Office for Vec<Daemon> {
     async fn leader(&self) -> io::Result<usize> {
         let mut nodes = NodesClient::new(self[0].connect().await?);
         let list = nodes.list(ListNodesRequest {}).await.map_err(io::Error::other)?.into_inner();
-        let leads = |node: &&coffer_proto::v1::Node| node.manager.as_ref().is_some_and(|m| m.leader);
+        let leads =
+            |node: &&coffer_proto::v1::Node| node.manager.as_ref().is_some_and(|m| m.leader);
         let addr = list.nodes.iter().find(leads).and_then(|node| node.manager.as_ref());
         let addr = addr.map(|manager| manager.addr.clone()).unwrap_or_default();
         let found = self.iter().position(|daemon| daemon.addr() == addr);

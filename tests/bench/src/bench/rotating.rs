@@ -2,15 +2,17 @@
 //! Docker says it is done. Both from the first request until the last task reads the new one.
 
 use std::error::Error;
-use std::{fs, io};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use coffer_proto::spec::{Grant, ServiceSpec};
 use coffer_proto::v1::secrets_client::SecretsClient;
 use coffer_proto::v1::services_client::ServicesClient;
-use coffer_proto::v1::{CreateServiceRequest, CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec};
+use coffer_proto::v1::{
+    CreateServiceRequest, CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
+};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

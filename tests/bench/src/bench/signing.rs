@@ -8,7 +8,10 @@ use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::leaf::{LeafPlan, Role, issue_leaf};
 use coffer_pki::root::{RootPlan, issue_root};
 use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey};
+use ring::signature::{
+    ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair,
+    UnparsedPublicKey,
+};
 
 use crate::Failure;
 

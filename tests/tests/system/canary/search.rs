@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use coffer_tests::processes::pids;
 use coffer_tests::scratch::random_name;
+use data_encoding::HEXLOWER;
 
 /// Bytes compared at once: most of a log's file is zeros.
 const BLOCK: usize = 4096;
@@ -44,7 +45,7 @@ impl Marker {
 }
 
 fn forms_of(bytes: &[u8]) -> Vec<Vec<u8>> {
-    let lower: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let lower: String = HEXLOWER.encode(bytes);
     let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
     for url in [false, true] {
         forms.extend((0..3).map(|shift| inner_base64(&bytes[shift..], url)));

@@ -7,9 +7,8 @@ use coffer_core::service::Signal;
 use coffer_core::time::Timestamp;
 use coffer_memory::sys;
 use coffer_os::error_chain::chain;
-use coffer_runner::{Engine, VolumeUser};
+use coffer_runner::{ContainerState, Engine, Inspected, VolumeUser};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
@@ -18,58 +17,31 @@ const CONTAINER_ID_BYTES: usize = 64;
 /// Begins the reason for a failed restart that left the container stopped.
 pub(super) const EXITED: &str = "it exited";
 
-/// The engine's description of one container.
-pub(super) struct Inspected(pub Value);
+pub(super) fn started_secs(container: &Inspected) -> u64 {
+    let whole_seconds = container.state.started_at.split('.').next().unwrap_or_default();
+    Timestamp::parse(whole_seconds).map_or(0, Timestamp::secs)
+}
 
-impl Inspected {
-    /// Returns the time of the last start, which tells one run from the next.
-    pub(super) fn started(&self) -> &str {
-        self.0["State"]["StartedAt"].as_str().unwrap_or_default()
-    }
+/// Opens a container's first process, if this daemon can see it.
+fn process(container: &Inspected) -> Option<OwnedFd> {
+    let pid = container.pid()?;
+    let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
+    // The number may have been reused, or belong to another PID namespace.
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    (container_in(&groups)? == container.id).then_some(process)
+}
 
-    pub(super) fn started_secs(&self) -> u64 {
-        let whole_seconds = self.started().split('.').next().unwrap_or_default();
-        Timestamp::parse(whole_seconds).map_or(0, Timestamp::secs)
-    }
-
-    pub(super) fn pid(&self) -> Option<u64> {
-        self.0["State"]["Pid"].as_u64().filter(|pid| *pid != 0)
-    }
-
-    /// Returns `healthy` for a container without a health check.
-    pub(super) fn health(&self) -> &str {
-        self.0["State"]["Health"]["Status"].as_str().unwrap_or("healthy")
-    }
-
-    fn always_restarts(&self) -> bool {
-        let policy = &self.0["HostConfig"]["RestartPolicy"]["Name"];
-        *policy == "always" || *policy == "unless-stopped"
-    }
-
-    /// Opens the container's first process, if this daemon can see it.
-    fn process(&self) -> Option<OwnedFd> {
-        let pid = self.pid()?;
-        let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
-        // The number may have been reused, or belong to another PID namespace.
-        let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        (container_in(&groups)? == self.0["Id"]).then_some(process)
-    }
-
-    /// Returns whether it should be running by its restart policy, and is not only because a
-    /// volume could not be mounted. `was_refused` says that this daemon refused one since boot.
-    pub(super) fn is_stranded(&self, was_refused: bool) -> bool {
-        let state = &self.0["State"];
-        let error = state["Error"].as_str().unwrap_or_default();
-        // The engine keeps errors across reboots. It retries a container that has run at each
-        // boot, so its failure to reach this daemon is recent; our own refusal may not be.
-        let is_ours = error.contains(super::UNAVAILABLE);
-        let was_unreachable = state["Status"] == "exited"
-            && (error.contains(&format!("plugin \"{DRIVER}\""))
-                || error.contains(&format!("{DRIVER}.sock")));
-        self.always_restarts()
-            && state["Running"] == false
-            && if is_ours { was_refused } else { was_unreachable }
-    }
+/// Returns whether a container should be running by its restart policy, and is not only because a
+/// volume could not be mounted. `was_refused` says that this daemon refused one since boot.
+pub(super) fn is_stranded(container: &Inspected, was_refused: bool) -> bool {
+    let ContainerState { status, running, error, .. } = &container.state;
+    // The engine keeps errors across reboots. It retries a container that has run at each
+    // boot, so its failure to reach this daemon is recent; our own refusal may not be.
+    let is_ours = error.contains(super::UNAVAILABLE);
+    let was_unreachable = status == "exited"
+        && (error.contains(&format!("plugin \"{DRIVER}\""))
+            || error.contains(&format!("{DRIVER}.sock")));
+    container.always_restarts() && !running && if is_ours { was_refused } else { was_unreachable }
 }
 
 /// Finds a container's ID in a `cgroup` file: `/docker/ID`, or `/system.slice/docker-ID.scope`.
@@ -86,9 +58,9 @@ pub(super) fn container_in(groups: &str) -> Option<&str> {
 /// The engine is asked only as a last resort: after any signal it treats the container as stopped
 /// by hand, and no longer starts it after a reboot.
 pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<(), String> {
-    let details = Inspected(engine.inspect(id).await.map_err(|error| chain(&error))?);
+    let details = engine.inspect(id).await.map_err(|error| chain(&error))?;
     let number = signal.number().into();
-    match details.process() {
+    match process(&details) {
         Some(process) => {
             sys::signal_process(process.as_fd(), number).map_err(|error| error.to_string())
         }
@@ -101,7 +73,7 @@ pub(super) async fn revive(
     engine: Engine,
     user: VolumeUser,
 ) -> Result<Option<(String, String)>, String> {
-    match engine.inspect(&user.id).await.map(Inspected) {
+    match engine.inspect(&user.id).await {
         Ok(details) if !details.always_restarts() => restart(engine, user).await.map(Some),
         _ => Ok(None),
     }
@@ -117,18 +89,17 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
         engine.order(&user.id, "restart").await.map_err(|error| chain(&error))?;
         user.id
     };
-    let inspect = async || engine.inspect(&id).await.map(Inspected).map_err(|error| chain(&error));
+    let inspect = async || engine.inspect(&id).await.map_err(|error| chain(&error));
     let (first, since) = (inspect().await?, Instant::now());
     while Instant::now() < deadline {
         let now = inspect().await?;
-        let state = &now.0["State"];
-        if state["Status"] != "running" || now.started() != first.started() {
+        if now.state.status != "running" || now.state.started_at != first.state.started_at {
             return Err(format!("{EXITED}; see: docker logs {}", user.name));
         }
         match now.health() {
             "unhealthy" => return Err("it is unhealthy".to_owned()),
             "healthy" if since.elapsed() >= RESTART_SETTLE => {
-                return Ok((id.clone(), now.started().to_owned()));
+                return Ok((id.clone(), now.state.started_at));
             }
             _ => sleep(RESTART_CHECK_EVERY).await,
         }
@@ -187,11 +158,15 @@ mod tests {
             ("exited", "always", "port is already allocated", true, false),
             ("created", "always", absent, false, false),
         ] {
-            let container = Inspected(json!({
+            let container = serde_json::from_value(json!({
                 "State": {"Status": status, "Running": false, "Error": error},
                 "HostConfig": {"RestartPolicy": {"Name": policy}},
             }));
-            assert_eq!(container.is_stranded(was_refused), expected, "{status} {policy} {error}");
+            assert_eq!(
+                is_stranded(&container.unwrap(), was_refused),
+                expected,
+                "{status} {policy} {error}"
+            );
         }
     }
 }

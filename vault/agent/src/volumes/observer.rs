@@ -18,7 +18,7 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFl
 use tokio::time::{sleep, timeout};
 
 use super::Volumes;
-use super::containers::{Inspected, container_in};
+use super::containers::container_in;
 
 /// Different opens that wait for their container's name. More are counted without their processes.
 const PENDING_MAX: usize = 4_096;
@@ -121,7 +121,7 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
         let mut mounts = BTreeMap::new();
         for user in users.iter().filter(|user| !pins.is_empty() && user.state != "exited") {
             let details = timeout(ENGINE_ANSWER_MAX, volumes.engine.inspect(&user.id)).await;
-            let pid = details.ok().and_then(|details| Inspected(details.ok()?).pid());
+            let pid = details.ok().and_then(|details| details.ok()?.pid());
             mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
         }
         // A container that was removed a moment ago is still known from the round before.

@@ -1,5 +1,6 @@
 //! The plugin by which a Docker Engine asks for volumes: its protocol, over a socket that root alone can open.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,6 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -106,10 +108,17 @@ async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
     }
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct VolumeRequest {
+    name: String,
+    opts: Option<BTreeMap<String, String>>,
+}
+
 async fn answer(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
     let asked = unix::read(request.into_body()).await.ok();
-    let asked = asked.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or(Value::Null);
+    let asked = asked.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
     let answer = told(volumes, engine, &call, &asked).await;
     // Engines read errors out of this field.
     let answer =
@@ -124,9 +133,9 @@ async fn told(
     volumes: &Volumes,
     engine: i32,
     call: &str,
-    asked: &Value,
+    asked: &VolumeRequest,
 ) -> Result<Value, VolumeError> {
-    let name = asked["Name"].as_str().unwrap_or_default();
+    let name = asked.name.as_str();
     let volume = |name: &str| {
         Ok::<_, VolumeError>(json!({ "Name": name, "Mountpoint": volumes.path(name)? }))
     };
@@ -134,7 +143,7 @@ async fn told(
         "Plugin.Activate" => Ok(json!({ "Implements": ["VolumeDriver"] })),
         "VolumeDriver.Capabilities" => Ok(json!({ "Capabilities": { "Scope": "local" } })),
         // What it has, a service says.
-        "VolumeDriver.Create" => match asked["Opts"].as_object() {
+        "VolumeDriver.Create" => match &asked.opts {
             Some(options) if !options.is_empty() => Err(VolumeError::Options),
             _ => volumes.create(name).map(|()| json!({ "Err": "" })),
         },

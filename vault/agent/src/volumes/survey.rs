@@ -6,10 +6,9 @@ use std::sync::Arc;
 use coffer_core::limits::ENGINE_ANSWER_MAX;
 use coffer_core::service::volume::{Consumer, HolderKind, OnRotation};
 use coffer_os::error_chain::chain;
-use coffer_runner::VolumeUser;
+use coffer_runner::{Inspected, VolumeUser};
 use tokio::time::timeout;
 
-use super::containers::Inspected;
 use super::ledger::{Ledger, Record};
 use super::units::{self, Unit};
 use super::{Inner, Volumes};
@@ -64,7 +63,7 @@ impl Survey {
             }
             if user.on_rotation() != OnRotation::Nothing {
                 let details = volumes.engine.inspect(&user.id).await;
-                inspected.extend(details.ok().map(|details| (user.id.clone(), Inspected(details))));
+                inspected.extend(details.ok().map(|details| (user.id.clone(), details)));
             }
         }
         self.containers = listed.into_iter().map(|user| (user.id.clone(), user)).collect();
@@ -87,14 +86,19 @@ impl Survey {
         let Some(details) = self.inspected.get(&user.id) else {
             return Record { name, ..known.cloned().unwrap_or_default() };
         };
-        let at_start =
-            || ledger.shown.get(&key.1).map(|shown| shown.at(details.started_secs()).to_vec());
-        let held =
-            known.filter(|known| known.note == details.started()).map(|known| known.held.clone());
+        let at_start = || {
+            ledger
+                .shown
+                .get(&key.1)
+                .map(|shown| shown.at(super::containers::started_secs(details)).to_vec())
+        };
+        let held = known
+            .filter(|known| known.note == details.state.started_at)
+            .map(|known| known.held.clone());
         Record {
             name,
             held: held.or_else(at_start).unwrap_or_default(),
-            note: details.started().to_owned(),
+            note: details.state.started_at.to_owned(),
         }
     }
 
@@ -157,7 +161,7 @@ impl Survey {
             volume: volume.clone(),
             id: id.clone(),
             is_outdated: is_running && !shown.is_empty() && held != shown,
-            healthy_run: healthy.map(Inspected::started).unwrap_or_default().to_owned(),
+            healthy_run: healthy.map(|one| one.state.started_at.clone()).unwrap_or_default(),
             consumer: Consumer {
                 kind: HolderKind::Container,
                 name: record.name.clone(),

@@ -17,10 +17,9 @@ use coffer_runner::VolumeUser;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::containers::{self, Inspected};
 use super::ledger::Record;
 use super::survey::{Found, Survey};
-use super::{RESTART_SETTLE, Volumes, units};
+use super::{RESTART_SETTLE, Volumes, containers, units};
 use crate::reports::Seats;
 
 /// Changes that come within this time are handled together.
@@ -312,7 +311,7 @@ impl Watcher {
                     names.all(|one| inner.has(one)),
                 )
             };
-            if !Inspected(details).is_stranded(was_refused) {
+            if !containers::is_stranded(&details, was_refused) {
                 continue;
             }
             self.recover_until = Instant::now() + RECOVERY_WINDOW;

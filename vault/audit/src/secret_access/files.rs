@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::time::Timestamp;
+use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
@@ -143,8 +144,7 @@ fn line_of(record: &Opened, before: &str) -> (String, String) {
 
 fn chained(before: &str, line: &str) -> String {
     let digest = digest(&SHA256, [before, line].concat().as_bytes());
-    let digits: Vec<_> = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
+    HEXLOWER.encode(digest.as_ref())
 }
 
 /// A record and the digest that it came with.

@@ -132,7 +132,7 @@ async fn of_swarm(backend: &Backend) -> Value {
     // Both need a majority; what this node knows by itself is said without it.
     match (nodes::all(backend).await, swarm::cluster(backend).await) {
         (Ok(known), Ok(cluster)) => {
-            let managers = known.nodes.iter().filter(|node| nodes::role(node) == "manager");
+            let managers = known.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
             let managers = managers.count();
             shown["Managers"] = managers.into();
             if managers == 2 {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use coffer_proto::v1;
 use coffer_service_spec::given::Given;
+use coffer_service_spec::objects;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
@@ -15,36 +16,15 @@ use crate::{Backend, root_certificate, time};
 
 const FILTERS: &[&str] = &["id", "name", "label", "node.label", "role", "membership"];
 
-pub(crate) fn role(node: &v1::Node) -> &'static str {
-    match node.role() {
-        v1::NodeRole::Worker => "worker",
-        v1::NodeRole::Manager => "manager",
-    }
-}
-
-fn availability(node: &v1::Node) -> &'static str {
-    match node.availability() {
-        v1::Availability::Active => "active",
-        v1::Availability::Pause => "pause",
-        v1::Availability::Drain => "drain",
-    }
-}
-
 pub(crate) fn availability_from(text: &str) -> Result<v1::Availability, Refused> {
-    match text.to_lowercase().as_str() {
-        "" | "active" => Ok(v1::Availability::Active),
-        "pause" => Ok(v1::Availability::Pause),
-        "drain" => Ok(v1::Availability::Drain),
-        _ => Err(Refused::bad(format!("invalid Availability: {text:?}"))),
-    }
+    let word = if text.is_empty() { "active" } else { &text.to_lowercase() };
+    v1::Availability::from_word(word)
+        .ok_or_else(|| Refused::bad(format!("invalid Availability: {text:?}")))
 }
 
 fn role_from(text: &str) -> Result<v1::NodeRole, Refused> {
-    match text.to_lowercase().as_str() {
-        "worker" => Ok(v1::NodeRole::Worker),
-        "manager" => Ok(v1::NodeRole::Manager),
-        _ => Err(Refused::bad(format!("invalid Role: {text:?}"))),
-    }
+    v1::NodeRole::from_word(&text.to_lowercase())
+        .ok_or_else(|| Refused::bad(format!("invalid Role: {text:?}")))
 }
 
 pub(crate) async fn all(backend: &Backend) -> Result<v1::ListNodesResponse, Refused> {
@@ -65,7 +45,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     let is_wanted = |node: &&v1::Node| {
         wanted.admits("id", |id| node.id.starts_with(id))
             && wanted.admits("name", |name| node.hostname.starts_with(name))
-            && wanted.admits("role", |wanted| wanted == role(node))
+            && wanted.admits("role", |wanted| wanted == node.role().word())
             && wanted.admits("membership", |wanted| wanted == "accepted")
             && wanted.admits_labels("node.label", &node.labels)
             && wanted.admits_labels("label", &node.engine_labels)
@@ -80,48 +60,18 @@ pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
 }
 
 fn shown(node: &v1::Node, trust: &Value) -> Value {
-    let state = match node.state() {
-        v1::NodeState::Unknown => "unknown",
-        v1::NodeState::Down => "down",
-        v1::NodeState::Ready => "ready",
-        v1::NodeState::Disconnected => "disconnected",
-    };
-    let mut status = json!({ "State": state });
-    let mut engine_version = node.engine_version.clone();
-    if node.engine_silent_since != 0 {
-        // The state stays: commands run there. This is the one word about the engine that `docker node ls` prints.
-        engine_version.push_str(" (Docker does not answer)");
-        let since = time::shown(node.engine_silent_since);
-        status["Message"] = format!("the Docker Engine has not answered since {since}").into();
-    }
+    let mut shown = objects::node(node);
+    shown["Description"]["TLSInfo"] = trust.clone();
     let host = node.addr.rsplit_once(':').map_or(node.addr.as_str(), |(host, _)| host);
-    let mut shown = json!({
-        "ID": node.id,
-        "Version": { "Index": node.version_index },
-        "CreatedAt": time::shown(node.created_at),
-        "UpdatedAt": time::shown(node.updated_at),
-        "Spec": { "Labels": node.labels, "Role": role(node), "Availability": availability(node) },
-        "Description": {
-            "Hostname": node.hostname,
-            "Platform": { "Architecture": node.architecture, "OS": node.os },
-            "Resources": { "NanoCPUs": node.nano_cpus, "MemoryBytes": node.memory_bytes },
-            "Engine": { "EngineVersion": engine_version, "Labels": node.engine_labels },
-            "TLSInfo": trust,
-        },
-        "Status": status,
-    });
     shown["Status"]["Addr"] = host.into();
-    if let Some(manager) = &node.manager {
-        let reachability = match manager.reachability() {
-            v1::Reachability::Unknown => "unknown",
-            v1::Reachability::Unreachable => "unreachable",
-            v1::Reachability::Reachable => "reachable",
-        };
-        let mut status = json!({ "Reachability": reachability, "Addr": manager.addr });
-        if manager.leader {
-            status = json!({ "Leader": true, "Reachability": reachability, "Addr": manager.addr });
-        }
-        shown["ManagerStatus"] = status;
+    if node.engine_silent_since != 0 {
+        // The state stays, as commands still run there. `docker node ls` prints only this field.
+        let version = format!("{} (Docker does not answer)", node.engine_version);
+        shown["Description"]["Engine"]["EngineVersion"] = version.into();
+    }
+    // Docker leaves out what is false.
+    if let Some(Value::Object(manager)) = shown.get_mut("ManagerStatus") {
+        manager.retain(|_, value| *value != false);
     }
     shown
 }

@@ -1,6 +1,7 @@
 //! What stands behind the question mark.
 
 use coffer_core::state::filter::Pairs;
+use coffer_pki::url::percent_decoded;
 use serde_json::Value;
 
 use crate::refused::Refused;
@@ -12,26 +13,10 @@ const FILTERS_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
-/// Text of an address: `%2F` is a slash. `None` where it is no text.
-pub(crate) fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(if byte == b'%' {
-            let digit = |byte: Option<u8>| char::from(byte?).to_digit(16);
-            let value = digit(rest.next())? * 16 + digit(rest.next())?;
-            u8::try_from(value).ok()?
-        } else {
-            byte
-        });
-    }
-    String::from_utf8(bytes).ok()
-}
-
 impl Query {
     pub(crate) fn parse(text: &str) -> Result<Self, Refused> {
         let decode = |text: &str| {
-            decoded(&text.replace('+', " ")).ok_or_else(|| Refused::bad("invalid query"))
+            percent_decoded(&text.replace('+', " ")).ok_or_else(|| Refused::bad("invalid query"))
         };
         let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use coffer_pki::url::percent_decoded;
 use hyper::body::Body as _;
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
 use crate::answer::{self, Answer, Body};
-use crate::query::{Query, decoded};
+use crate::query::Query;
 use crate::refused::Refused;
 use crate::secrets::{self, Class};
 use crate::version::Versions;
@@ -56,7 +57,7 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let address = request.uri().clone();
     let segments: Vec<&str> = address.path().trim_start_matches('/').split('/').collect();
     let (version, path) = versioned(&segments)?;
-    let names: Option<Vec<String>> = path.iter().map(|segment| decoded(segment)).collect();
+    let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
     let names = names.ok_or_else(|| Refused::bad("invalid path"))?;
     let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
     let method = request.method().clone();

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coffer_proto::v1;
 use coffer_service_spec::given::Given;
+use coffer_service_spec::objects;
 use futures_util::{StreamExt as _, future, stream};
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -96,42 +97,9 @@ pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) ->
     Ok(answer::plain(StatusCode::OK, "application/json", answer::whole(text)))
 }
 
-/// Writes an object as JSON. There may be thousands in one answer: a tree of each would take longer than all else.
 fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
-    let none = v1::ValueSpec::default();
-    let spec = value.spec.as_ref().unwrap_or(&none);
-    let mut field = |before: &str, value: &str| {
-        text.extend_from_slice(before.as_bytes());
-        // Into memory nothing fails.
-        serde_json::to_writer(&mut *text, value).ok();
-    };
-    field("{\"ID\":", &value.id);
-    field(
-        &format!(",\"Version\":{{\"Index\":{}}},\"CreatedAt\":", value.version_index),
-        &time::shown(value.created_at),
-    );
-    field(",\"UpdatedAt\":", &time::shown(value.updated_at));
-    field(",\"Spec\":{\"Name\":", &spec.name);
-    let mut before = ",\"Labels\":{";
-    for (key, label) in &spec.labels {
-        field(before, key);
-        field(":", label);
-        before = ",";
-    }
-    text.extend_from_slice(if spec.labels.is_empty() { b",\"Labels\":{}" } else { b"}" });
-    if class == Class::Config {
-        text.extend_from_slice(b",\"Data\":\"");
-        text.extend_from_slice(STANDARD.encode(&value.data).as_bytes());
-        text.push(b'"');
-    }
-    for (name, of) in [("Driver", &spec.driver), ("Templating", &spec.template_driver)] {
-        if !of.is_empty() {
-            text.extend_from_slice(format!(",\"{name}\":{{\"Name\":").as_bytes());
-            serde_json::to_writer(&mut *text, of).ok();
-            text.push(b'}');
-        }
-    }
-    text.extend_from_slice(b"}}");
+    // Writing to memory cannot fail.
+    serde_json::to_writer(text, &objects::value(value, class == Class::Config)).ok();
 }
 
 /// What a specification says of a new object.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use coffer_pki::jwt::Claims;
 use coffer_pki::url::percent_decoded;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::issuer::IssuerKind;
 use super::names::{IssuerName, IssuerNameError};
@@ -218,24 +219,18 @@ impl IssuerKind {
     }
 }
 
-fn write_escaped(out: &mut fmt::Formatter<'_>, text: &str, also: &[u8]) -> fmt::Result {
-    text.bytes().try_for_each(|byte| {
-        if byte.is_ascii_graphic() && !b"%#'\"".contains(&byte) && !also.contains(&byte) {
-            out.write_char(char::from(byte))
-        } else {
-            write!(out, "%{byte:02X}")
-        }
-    })
-}
+/// The characters that are escaped in a claim's value, and in its name.
+const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'#').add(b'\'').add(b'"');
+const IN_NAME: &AsciiSet = &IN_VALUE.add(b'=');
 
 impl fmt::Display for JwtLogin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "jwt {}", self.issuer)?;
         self.claims.iter().try_for_each(|(name, value)| {
             out.write_char(' ')?;
-            write_escaped(out, name, b"=")?;
+            utf8_percent_encode(name, IN_NAME).fmt(out)?;
             out.write_char('=')?;
-            write_escaped(out, value, b"")
+            utf8_percent_encode(value, IN_VALUE).fmt(out)
         })
     }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use data_encoding::HEXLOWER;
+
 use crate::time::Timestamp;
 
 /// A program's way to log in, if it has no other.
@@ -75,7 +77,7 @@ impl fmt::Display for Network {
 
 impl fmt::Display for TokenDigest {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().take(6).try_for_each(|byte| write!(out, "{byte:02x}"))
+        write!(out, "{:.12}", HEXLOWER.encode(&self.0))
     }
 }
 

@@ -1,6 +1,7 @@
 //! A manager's heads as one signed line, to be kept elsewhere (`docs/formats.md`, "Checkpoints").
 
 use coffer_pki::ed25519;
+use data_encoding::HEXLOWER;
 
 use super::{Head, Log};
 use crate::id::{ClusterId, NodeId};
@@ -32,12 +33,13 @@ impl Checkpoint {
     pub fn sign(&self, key: &Plaintext) -> Option<String> {
         let heads = Log::ALL.map(|log| {
             let Head { number, digest } = log.of(&self.heads);
-            format!("{}:{number}:{}", log.name(), hex(digest))
+            format!("{}:{number}:{}", log.name(), HEXLOWER.encode(digest))
         });
-        let (heads, public) = (heads.join(" "), hex(&ed25519::public_key(key.expose())?));
+        let (heads, public) =
+            (heads.join(" "), HEXLOWER.encode(&ed25519::public_key(key.expose())?));
         let text =
             format!("{PREFIX} {} {} {} {heads} {public}", self.cluster, self.node, self.at.secs());
-        Some(format!("{text} {}", hex(&ed25519::sign(key.expose(), text.as_bytes())?)))
+        Some(format!("{text} {}", HEXLOWER.encode(&ed25519::sign(key.expose(), text.as_bytes())?)))
     }
 
     /// Reads a line that this key signed.
@@ -68,14 +70,8 @@ impl Checkpoint {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
-}
-
 fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Vec<u8> = text.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
-    bytes.try_into().ok().filter(|bytes: &[u8; N]| hex(bytes) == text)
+    HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use coffer_pki::client::Holder;
 use coffer_pki::issued::Subject;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_relay_client::AuditRelayClient;
+use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -116,7 +117,7 @@ fn record_to(record: Record) -> v1::AuditRecord {
         Subject::Node { id, .. } => Some(object(id.clone())),
         Subject::Authority | Subject::Unread => None,
     });
-    let hex = |id: [u8; 16]| id.map(|byte| format!("{byte:02x}")).concat();
+    let hex = |id: [u8; 16]| HEXLOWER.encode(&id);
     v1::AuditRecord {
         number: record.number,
         at: i64::try_from(record.at.nanos()).unwrap_or(i64::MAX),

@@ -272,23 +272,12 @@ fn name_start(cluster: ClusterId) -> String {
 
 /// Names in their order are files in theirs.
 fn name_of(cluster: ClusterId, at: Timestamp, index: u64) -> String {
-    format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(at.secs()))
+    format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(at))
 }
 
 /// `20260131T235959Z`
-fn stamp(secs: u64) -> String {
-    let (days, rest) = (secs / 86_400, secs % 86_400);
-    // Years from March on, so that the leap day is the last: in cycles of 400 years.
-    let shifted = days + 719_468;
-    let (cycle, day) = (shifted / 146_097, shifted % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let date = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    let year = cycle * 400 + year + next;
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year:04}{month:02}{date:02}T{hour:02}{minute:02}{second:02}Z")
+fn stamp(at: Timestamp) -> String {
+    at.to_second().replace(['-', ':'], "")
 }
 
 /// Removes the oldest of this cluster's scheduled backups, but for the newest so many.
@@ -323,7 +312,7 @@ mod tests {
             (1_798_761_599, "20261231T235959Z"),
             (4_107_542_400, "21000301T000000Z"),
         ] {
-            assert_eq!(stamp(secs), expected);
+            assert_eq!(stamp(Timestamp::from_nanos(secs * 1_000_000_000)), expected);
         }
     }
 

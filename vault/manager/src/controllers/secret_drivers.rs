@@ -20,6 +20,7 @@ use coffer_http::unix::{Local, LocalError};
 use coffer_os::error_chain::chain;
 use coffer_raft::View;
 use hyper::Method;
+use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -54,6 +55,21 @@ pub enum PluginError {
     Size(#[from] ValueSizeError),
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Activation {
+    implements: Option<Vec<String>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct SecretResponse {
+    /// Base64.
+    value: Option<String>,
+    err: Option<String>,
+    do_not_reuse: bool,
+}
+
 /// Asks a plugin for a secret's value.
 pub async fn fetch(
     folder: &Path,
@@ -67,25 +83,25 @@ pub async fn fetch(
     }
     let plugin = Local::at(socket);
     let failed = |error| PluginError::Call(driver.clone(), error);
-    let known = plugin.ask(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
-    let kinds = known["Implements"].as_array();
-    if !kinds.is_some_and(|kinds| kinds.iter().any(|kind| kind == KIND)) {
+    let known: Activation =
+        plugin.ask_for(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
+    if !known.implements.iter().flatten().any(|kind| kind == KIND) {
         return Err(PluginError::Kind(driver.clone()));
     }
     let mut asked = json!({"SecretName": name.as_str()});
     if !labels.as_map().is_empty() {
         asked["SecretLabels"] = json!(labels.as_map());
     }
-    let answer = plugin.ask(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
-    let answer = answer.map_err(failed)?;
+    let answer = plugin.ask_for(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
+    let answer: SecretResponse = answer.map_err(failed)?;
     // Buffers that this goes through are wiped when they are freed.
-    if let Some(error) = answer["Err"].as_str().filter(|error| !error.is_empty()) {
-        return Err(PluginError::Refused(driver.clone(), error.to_owned()));
+    if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
+        return Err(PluginError::Refused(driver.clone(), error));
     }
-    if answer["DoNotReuse"] == true {
+    if answer.do_not_reuse {
         return Err(PluginError::NotReusable(driver.clone()));
     }
-    let value = STANDARD.decode(answer["Value"].as_str().unwrap_or_default());
+    let value = STANDARD.decode(answer.value.unwrap_or_default());
     let value = Plaintext::new(value.map_err(|_| PluginError::Garbled(driver.clone()))?);
     Ok(value.checked(Class::Secret)?)
 }

@@ -1,19 +1,15 @@
 //! One request over HTTPS to a server outside the cluster, on a connection of its own. Redirects are not followed. Whoever asks
 //! sets the deadline.
 
-use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 
+use coffer_http::{Body, HttpError};
 use coffer_os::simulation::Wire;
 use coffer_pki::url::HttpsUrl;
-use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::lookup_host;
@@ -26,14 +22,12 @@ pub enum HttpsError {
     Reach(#[source] io::Error),
     #[error("no TLS with it")]
     Tls(#[source] io::Error),
-    #[error("it does not speak HTTP as it should")]
-    Http(#[from] hyper::Error),
+    #[error(transparent)]
+    Http(#[from] HttpError),
     #[error("the request cannot be written")]
     Request(#[from] hyper::http::Error),
     #[error("it answers with status {0}")]
     Status(u16),
-    #[error("its answer has more than {0} bytes")]
-    TooLarge(usize),
 }
 
 /// All that a URL's host stands for.
@@ -47,14 +41,11 @@ pub(super) async fn ask(
     tls: Arc<ClientConfig>,
     json: Option<String>,
     bytes_max: usize,
-) -> Result<Response<Vec<u8>>, HttpsError> {
+) -> Result<Response<Body>, HttpsError> {
     let stream = dial(addrs).await.map_err(HttpsError::Reach)?;
     let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other);
     let shaking = TlsConnector::from(tls).connect(name.map_err(HttpsError::Tls)?, stream);
-    let stream = TokioIo::new(shaking.await.map_err(HttpsError::Tls)?);
-    let (mut sender, connection) = http1::handshake(stream).await?;
-    // Ends with the sender and the answer.
-    drop(tokio::spawn(connection));
+    let stream = shaking.await.map_err(HttpsError::Tls)?;
     let request = match json {
         Some(_) => Request::post(url.target()).header(CONTENT_TYPE, "application/json"),
         None => Request::get(url.target()),
@@ -63,11 +54,11 @@ pub(super) async fn ask(
         .header(HOST, url.authority())
         .header(USER_AGENT, concat!("cofferd/", env!("CARGO_PKG_VERSION")))
         .body(json.unwrap_or_default())?;
-    let (head, body) = sender.send_request(request).await?.into_parts();
+    let (head, body) = coffer_http::send(stream, request).await?.into_parts();
     if !head.status.is_success() {
         return Err(HttpsError::Status(head.status.as_u16()));
     }
-    Ok(Response::from_parts(head, read(body, bytes_max).await?))
+    Ok(Response::from_parts(head, coffer_http::read(body, bytes_max).await?))
 }
 
 async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
@@ -79,16 +70,4 @@ async fn dial(addrs: &[SocketAddr]) -> io::Result<Wire> {
         }
     }
     dialled
-}
-
-async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, HttpsError> {
-    let mut answer = Vec::new();
-    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let Ok(data) = frame?.into_data() else { continue };
-        if answer.len() + data.len() > bytes_max {
-            return Err(HttpsError::TooLarge(bytes_max));
-        }
-        answer.extend_from_slice(&data);
-    }
-    Ok(answer)
 }

@@ -151,7 +151,7 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
 }
 
 /// The addresses that were checked are the ones that are dialled: the name is not looked up again.
-async fn get(issuer: &Issuer, url: &str) -> Result<Response<Vec<u8>>, FetchError> {
+async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, FetchError> {
     let url = HttpsUrl::parse(url)?;
     let addrs = https::addrs_of(&url).await?;
     addrs.iter().try_for_each(|addr| dialable(addr.ip(), issuer.is_private).map(drop))?;

@@ -1,16 +1,18 @@
 //! The local Docker Engine: what is asked of it. It decides nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use coffer_core::limits::ENGINE_ANSWER_MAX;
 use coffer_core::service::volume::OnRotation;
 use coffer_core::service::{Port, Protocol, Signal, Word};
-use coffer_http::unix::{JSON, Local, LocalError, next, quoted};
+use coffer_http::next;
+use coffer_http::unix::{JSON, Local, LocalError, quoted};
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::replies::{Inspected, Listed, ListedPort, VolumeList};
 use crate::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
@@ -35,7 +37,7 @@ pub struct VolumeUser {
     pub volumes: Vec<String>,
     /// As the engine says it: `running`, `exited` and so on.
     pub state: String,
-    pub labels: Value,
+    pub labels: BTreeMap<String, String>,
 }
 
 impl VolumeUser {
@@ -46,24 +48,26 @@ impl VolumeUser {
 
     pub fn on_rotation(&self) -> OnRotation {
         match self.signal() {
-            _ if self.labels[OPT_IN] == "restart" => OnRotation::Restart,
+            _ if self.labels.get(OPT_IN).is_some_and(|label| label == "restart") => {
+                OnRotation::Restart
+            }
             Some(_) => OnRotation::Signal,
             None => OnRotation::Nothing,
         }
     }
 
     pub fn signal(&self) -> Option<Signal> {
-        Signal::parse(self.labels[OPT_IN].as_str()?).ok()
+        Signal::parse(self.labels.get(OPT_IN)?).ok()
     }
 
     /// Returns whether it has the label, with a value that means nothing.
     pub fn has_bad_label(&self) -> bool {
-        self.labels[OPT_IN].is_string() && self.on_rotation() == OnRotation::Nothing
+        self.labels.contains_key(OPT_IN) && self.on_rotation() == OnRotation::Nothing
     }
 
     /// Returns the ID of its service, if Docker Swarm runs it.
     pub fn swarm_service(&self) -> Option<&str> {
-        self.labels[SWARM_SERVICE].as_str()
+        self.labels.get(SWARM_SERVICE).map(String::as_str)
     }
 
     pub fn belongs_to_swarm(&self) -> bool {
@@ -141,19 +145,22 @@ impl Engine {
 
     /// The ports of the node that a running container has.
     pub async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
-        let filters = json!({"id": [container]}).to_string();
-        let path = format!("/containers/json?filters={}", quoted(&filters));
-        let known = self.local.ask(Method::GET, &path, None).await?;
-        let number = |number: &Value| u16::try_from(number.as_u64()?).ok();
-        let port = |port: &Value| {
+        let port = |port: ListedPort| {
+            let protocol = Protocol::parse_word(&port.r#type)?;
             Some(Port {
-                protocol: Protocol::parse_word(port["Type"].as_str()?)?,
-                target: number(&port["PrivatePort"])?,
-                published: number(&port["PublicPort"])?,
+                protocol,
+                target: port.private_port,
+                published: port.public_port?,
                 is_mesh: false,
             })
         };
-        Ok(known[0]["Ports"].as_array().into_iter().flatten().filter_map(port).collect())
+        let listed = self.list("", json!({"id": [container]})).await?.into_iter().next();
+        Ok(listed.and_then(|one| one.ports).into_iter().flatten().filter_map(port).collect())
+    }
+
+    async fn list(&self, options: &str, filters: Value) -> Result<Vec<Listed>, LocalError> {
+        let path = format!("/containers/json?{options}filters={}", quoted(&filters.to_string()));
+        Ok(self.local.ask_for::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
     }
 
     /// Ends a container, and removes it with all that is its own.
@@ -167,8 +174,8 @@ impl Engine {
     }
 
     /// Returns the engine's description of a container.
-    pub async fn inspect(&self, container: &str) -> Result<Value, LocalError> {
-        self.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await
+    pub async fn inspect(&self, container: &str) -> Result<Inspected, LocalError> {
+        self.local.ask_for(Method::GET, &format!("/containers/{container}/json"), None).await
     }
 
     /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
@@ -188,16 +195,13 @@ impl Engine {
     ) -> Result<Vec<VolumeUser>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", quoted(&filters));
-        let known = self.local.ask(Method::GET, &path, None).await?;
-        let known = known["Volumes"].as_array().into_iter().flatten();
-        let known = known.filter_map(|volume| volume["Name"].as_str());
+        let known: VolumeList = self.local.ask_for(Method::GET, &path, None).await?;
+        let known = known.volumes.iter().flatten().map(|volume| volume.name.as_str());
         let names: BTreeSet<&str> = known.chain(expected.iter().map(String::as_str)).collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        let filters = json!({"volume": names}).to_string();
-        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
-        Ok(users(&self.local.ask(Method::GET, &path, None).await?, driver))
+        Ok(users(self.list("all=1&", json!({"volume": names})).await?, driver))
     }
 
     /// Removes the containers of a node's tasks that nobody has any more.
@@ -206,17 +210,15 @@ impl Engine {
         node_id: &str,
         is_held: impl Fn(&str) -> bool,
     ) -> Result<(), LocalError> {
-        let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]}).to_string();
-        let path = format!("/containers/json?all=1&filters={}", quoted(&filters));
-        let known = self.local.ask(Method::GET, &path, None).await?;
+        let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]});
         let mut last = Ok(());
-        for container in known.as_array().into_iter().flatten() {
-            let task = container["Labels"][TASK_LABEL].as_str().unwrap_or_default();
-            let id = container["Id"].as_str().ok_or(LocalError::Missing("an ID"))?;
+        for Listed { id, labels, .. } in self.list("all=1&", filters).await? {
+            let task =
+                labels.as_ref().and_then(|all| all.get(TASK_LABEL)).map_or("", String::as_str);
             if !is_held(task) {
                 tracing::warn!(task, "an orphaned container is removed");
                 // One that cannot go keeps no other.
-                last = self.remove(id).await.and(last);
+                last = self.remove(&id).await.and(last);
             }
         }
         last
@@ -224,22 +226,17 @@ impl Engine {
 }
 
 /// Finds the containers in a list that have volumes of a driver.
-fn users(containers: &Value, driver: &str) -> Vec<VolumeUser> {
-    let user = |container: &Value| {
-        let names = container["Names"].as_array()?.iter().filter_map(Value::as_str);
+fn users(containers: Vec<Listed>, driver: &str) -> Vec<VolumeUser> {
+    let user = |Listed { id, state, names, labels, mounts, .. }| {
         // A link from another container is a second name, below that container's.
-        let mut names = names.filter_map(|name| name.strip_prefix('/'));
-        let mounts = container["Mounts"].as_array()?.iter().filter(|one| one["Driver"] == driver);
-        let user = VolumeUser {
-            id: container["Id"].as_str()?.to_owned(),
-            name: names.find(|name| !name.contains('/'))?.to_owned(),
-            volumes: mounts.filter_map(|one| one["Name"].as_str()).map(str::to_owned).collect(),
-            state: container["State"].as_str()?.to_owned(),
-            labels: container["Labels"].clone(),
-        };
-        Some(user).filter(|user| !user.volumes.is_empty())
+        let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));
+        let name = names.find(|name| !name.contains('/'))?.to_owned();
+        let mounts = mounts?.into_iter().filter(|mount| mount.driver == driver);
+        let volumes: Vec<_> = mounts.map(|mount| mount.name).collect();
+        let labels = labels.unwrap_or_default();
+        (!volumes.is_empty()).then_some(VolumeUser { id, name, volumes, state, labels })
     };
-    containers.as_array().into_iter().flatten().filter_map(user).collect()
+    containers.into_iter().filter_map(user).collect()
 }
 
 /// Consumes a line of a pull's progress once it is complete, and fails if it reports an error.
@@ -274,10 +271,9 @@ mod tests {
             {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, other]},
             {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [ours]},
         ]);
-        let found = users(&containers, "coffer");
+        let found = users(serde_json::from_value(containers).unwrap(), "coffer");
         let found: Vec<_> =
             found.iter().map(|one| (one.name.as_str(), one.volumes.concat())).collect();
         assert_eq!(found, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
-        assert!(users(&Value::Null, "coffer").is_empty());
     }
 }

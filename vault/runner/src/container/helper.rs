@@ -8,7 +8,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_http::unix::{JSON, LocalError, next, quoted};
+use coffer_http::next;
+use coffer_http::unix::{JSON, LocalError, quoted};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -21,7 +22,7 @@ use crate::channel::Message;
 use crate::control::{Report, Request, TaskEnd};
 use crate::limits::{CHECK_BYTES_MAX, ENGINE_AWAY_MAX, OUTPUT_END_MAX};
 use crate::line::Line;
-use crate::task_parts::TaskMounts;
+use crate::task::TaskMounts;
 
 const KILL: i32 = 9;
 

@@ -3,7 +3,8 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
-use coffer_http::unix::{JSON, LocalError, next};
+use coffer_http::next;
+use coffer_http::unix::{JSON, LocalError};
 use hyper::Method;
 use hyper::body::Incoming;
 use tokio::io::AsyncWriteExt as _;

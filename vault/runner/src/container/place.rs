@@ -11,7 +11,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags, MoveMountFlags, UnmountFl
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::plan::Plan;
-use crate::task_parts::TaskMounts;
+use crate::task::TaskMounts;
 
 const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
 /// Two directories.

@@ -1,9 +1,28 @@
 //! Opening the log when consensus starts.
 
-use coffer_storage::log::{self, Chance, LogKey, LogReader, Renewal, TornTail};
+use std::io;
 
-use super::start_error::StartError;
-use super::store::{LogStore, entry_from};
+use coffer_storage::log::{self, Chance, LogError, LogKey, LogReader, Renewal, TornTail};
+
+use super::machine::RestoreError;
+use super::store::{EntryError, LogStore, entry_from};
+
+/// Why consensus does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Entry(#[from] EntryError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error("what is left cannot be read or written")]
+    Remains(#[source] io::Error),
+    #[error("the disk cannot be watched")]
+    Watch(#[source] io::Error),
+    #[error("raft does not start: {0}")]
+    Raft(String),
+}
 
 /// Which disk keys the log is under.
 pub(super) struct LogKeys {

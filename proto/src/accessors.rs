@@ -1,0 +1,49 @@
+//! Conveniences for the readers of `coffer.v1`.
+
+use std::collections::BTreeMap;
+
+use crate::v1;
+
+/// Gives each variant of an enum the word that people and Docker's clients see.
+macro_rules! words {
+    ($($name:ident { $($variant:ident: $word:literal),+ })+) => {$(
+        impl v1::$name {
+            /// Returns its word.
+            pub fn word(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $word,)+
+                }
+            }
+
+            /// Returns the variant that has this word.
+            pub fn from_word(word: &str) -> Option<Self> {
+                [$(Self::$variant),+].into_iter().find(|known| known.word() == word)
+            }
+        }
+    )+};
+}
+
+words! {
+    NodeRole { Worker: "worker", Manager: "manager" }
+    Availability { Active: "active", Pause: "pause", Drain: "drain" }
+    NodeState { Unknown: "unknown", Down: "down", Ready: "ready", Disconnected: "disconnected" }
+    Reachability { Unknown: "unknown", Unreachable: "unreachable", Reachable: "reachable" }
+    TokenStanding { Good: "good", Expired: "expired", UsedUp: "used up", Revoked: "revoked" }
+    CertificateKind {
+        Unread: "unknown", Authority: "root", Cross: "cross", Worker: "worker", Manager: "manager"
+    }
+}
+
+impl v1::Value {
+    /// Returns its specification, or an empty one.
+    pub fn spec(&self) -> &v1::ValueSpec {
+        static EMPTY: v1::ValueSpec = v1::ValueSpec {
+            name: String::new(),
+            labels: BTreeMap::new(),
+            template_driver: String::new(),
+            driver: String::new(),
+            driver_refresh: 0,
+        };
+        self.spec.as_ref().unwrap_or(&EMPTY)
+    }
+}

@@ -1,0 +1,88 @@
+//! The parts of a Docker Engine's replies that we read. It writes `null` for an empty list or map.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// An entry of `/containers/json`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Listed {
+    pub id: String,
+    pub state: String,
+    pub names: Option<Vec<String>>,
+    pub labels: Option<BTreeMap<String, String>>,
+    pub mounts: Option<Vec<Named>>,
+    pub ports: Option<Vec<ListedPort>>,
+}
+
+/// A mount, a volume, or a restart policy.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Named {
+    pub name: String,
+    pub driver: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ListedPort {
+    pub r#type: String,
+    pub private_port: u16,
+    pub public_port: Option<u16>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct VolumeList {
+    pub volumes: Option<Vec<Named>>,
+}
+
+/// The engine's description of one container.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Inspected {
+    pub id: String,
+    pub state: ContainerState,
+    host_config: HostConfig,
+}
+
+/// The current run of a container, or its last one.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ContainerState {
+    pub status: String,
+    pub running: bool,
+    pub error: String,
+    /// It tells one run from the next.
+    pub started_at: String,
+    pid: u64,
+    health: Option<Health>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Health {
+    status: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct HostConfig {
+    restart_policy: Named,
+}
+
+impl Inspected {
+    pub fn pid(&self) -> Option<u64> {
+        Some(self.state.pid).filter(|pid| *pid != 0)
+    }
+
+    /// Returns `healthy` for a container without a health check.
+    pub fn health(&self) -> &str {
+        self.state.health.as_ref().map_or("healthy", |health| &health.status)
+    }
+
+    pub fn always_restarts(&self) -> bool {
+        ["always", "unless-stopped"].contains(&self.host_config.restart_policy.name.as_str())
+    }
+}
