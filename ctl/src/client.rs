@@ -1,5 +1,4 @@
-//! The calls to `cofferd`. The only module that knows the wire: an answer becomes a checked type here, or is handed on if
-//! it is only shown.
+//! The calls to `cofferd`. Their answers are `coffer.v1` messages, checked for what must be there.
 //!
 //! One connection over the daemon's Unix socket, or by TLS to a manager of a context; every call has a deadline.
 
@@ -7,7 +6,6 @@ mod access;
 pub(crate) mod audit;
 mod backup;
 mod certificates;
-mod convert;
 mod login;
 mod nodes;
 mod policy;
@@ -22,6 +20,7 @@ mod tokens;
 mod trust;
 mod waiting;
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -29,8 +28,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use coffer_pki::token::RootDigest;
-use coffer_proto::v1;
 use coffer_proto::v1::swarm_client::SwarmClient;
+use coffer_proto::v1::{self, AwaitLockResponse, InitResponse, JoinTokensResponse, KeyStatus};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -45,8 +44,7 @@ use crate::args::{SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::context::Context;
 use crate::host::{Host, Place, Reading};
 use crate::human::os_error;
-use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, REQUEST_BYTES_MAX};
-use crate::objects::{Initialized, JoinTokens, KeyStatus, LockedDisks, PendingKey, UnlockKeys};
+use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX};
 use crate::session::{LoginEnded, Session};
 pub(crate) use access::{
     Binding, CanIResponse, GrantResponse, IdentityChange, RightHolder, Subject, WhoAmIResponse,
@@ -60,9 +58,25 @@ pub(crate) use coffer_proto::v1::{
 pub(crate) use login::{Answered, Entrance, LoginRequest, LoginResponse};
 pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 pub(crate) use reading::ReadSecret;
-pub(crate) use services::LogLines;
+pub(crate) use roots::RootWanted;
+pub(crate) use secrets::{Change, Rotation, Traits};
+pub(crate) use services::{LogLines, TaskExt};
 pub(crate) use streams::Answers;
 pub(crate) use trust::{AccessToken, AddedLogin, Issuer, ListedIssuer, NewLogin, NewWay};
+
+pub(crate) type Labels = BTreeMap<String, String>;
+
+/// A new unlock key, to be activated after it has been printed.
+pub(crate) struct PendingKey {
+    pub(crate) text: Zeroizing<String>,
+    pub(crate) version: u32,
+}
+
+/// The unlock keys of a cluster.
+pub(crate) struct UnlockKeys {
+    pub(crate) active: Option<Zeroizing<String>>,
+    pub(crate) pending: Option<PendingKey>,
+}
 
 /// Why a call brought no answer that can be used.
 #[derive(Debug, thiserror::Error)]
@@ -205,7 +219,7 @@ impl Client {
         autolock: bool,
         volumes: bool,
         settings: &SwarmSettingsArgs,
-    ) -> Result<Initialized, CallError> {
+    ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
         let settings = Some(swarm_settings(settings));
         let request = v1::InitRequest {
             advertise_addr,
@@ -217,8 +231,8 @@ impl Client {
         initialized(self.ask(self.swarm().init(request)).await?, autolock)
     }
 
-    pub(crate) async fn join_tokens(&self) -> Result<JoinTokens, CallError> {
-        convert::join_tokens(self.ask(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
+    pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
+        join_tokens(self.ask(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
     }
 
     /// The root's certificate in PEM.
@@ -236,7 +250,7 @@ impl Client {
     /// Makes a new data key, or joins the rotation that goes on.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
         let answer = self.ask(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
-        convert::key_status(answer.status)
+        key_status(answer.status)
     }
 
     /// How far the rotation of the data key is, at once and after each change.
@@ -244,7 +258,7 @@ impl Client {
         &self,
     ) -> Result<Answers<v1::KeyStatusResponse, KeyStatus>, CallError> {
         let stream = self.ask(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
-        Ok(Answers::new(&self.host, stream, true, |answer| convert::key_status(answer.status)))
+        Ok(Answers::new(&self.host, stream, true, |answer| key_status(answer.status)))
     }
 
     /// Changes settings and autolock, and returns the pending key that turns autolock on, if any.
@@ -266,11 +280,10 @@ impl Client {
     }
 
     /// Waits until the managers have applied the last autolock change to their disks.
-    pub(crate) async fn await_lock(&self) -> Result<LockedDisks, CallError> {
+    pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
         let mut swarm = self.swarm();
         let call = swarm.await_lock(v1::AwaitLockRequest {});
-        let response = self.ask_within(JOIN_DEADLINE, call).await?;
-        Ok(LockedDisks { has_old_audit: response.old_audit, unconfirmed: response.unconfirmed })
+        self.ask_within(JOIN_DEADLINE, call).await
     }
 
     /// Returns the unlock keys. With `rotate`, first creates a new pending key.
@@ -387,14 +400,46 @@ fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
 }
 
 /// The answer to `init`; with an unlock key, if there is to be one.
-fn initialized(answer: v1::InitResponse, autolock: bool) -> Result<Initialized, CallError> {
-    let unlock_key = autolock.then(|| pending_key(answer.pending_key.unwrap_or_default()));
-    Ok(Initialized {
-        node_id: filled(answer.node_id, "the node's ID")?,
-        worker_token: filled(answer.worker_token, "the worker token")?,
-        address: filled(answer.advertise_addr, "the manager's address")?,
-        unlock_key: unlock_key.transpose()?,
-    })
+fn initialized(
+    mut answer: InitResponse,
+    autolock: bool,
+) -> Result<(InitResponse, Option<PendingKey>), CallError> {
+    let unlock_key = autolock.then(|| pending_key(answer.pending_key.take().unwrap_or_default()));
+    require(&answer.node_id, "the node's ID")?;
+    require(&answer.worker_token, "the worker token")?;
+    require(&answer.advertise_addr, "the manager's address")?;
+    Ok((answer, unlock_key.transpose()?))
+}
+
+/// Only root is shown the managers' token.
+fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallError> {
+    if tokens.manager_withheld.is_empty() {
+        require(&tokens.manager, "the manager token")?;
+    }
+    require(&tokens.worker, "the worker token")?;
+    require(&tokens.advertise_addr, "the manager's address")?;
+    Ok(tokens)
+}
+
+fn key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
+    status.ok_or_else(|| not_understood("the keys' status is missing"))
+}
+
+/// Collects all pages of a list. `page` returns the items after a name, and the next such name.
+async fn all_pages<T>(
+    what: &str,
+    page: impl AsyncFn(String) -> Result<(Vec<T>, String), CallError>,
+) -> Result<Vec<T>, CallError> {
+    let (mut all, mut after) = (Vec::new(), String::new());
+    for _ in 0..PAGES_MAX {
+        let (items, next) = page(after).await?;
+        all.extend(items);
+        if next.is_empty() {
+            return Ok(all);
+        }
+        after = next;
+    }
+    Err(not_understood(format!("the list of {what} does not end")))
 }
 
 fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {
@@ -406,6 +451,10 @@ fn not_understood(what: impl Into<String>) -> CallError {
     CallError::Answer(what.into())
 }
 
+fn require(text: &str, what: &str) -> Result<(), CallError> {
+    if text.is_empty() { Err(not_understood(format!("{what} is missing"))) } else { Ok(()) }
+}
+
 fn filled(text: String, what: &str) -> Result<String, CallError> {
-    if text.is_empty() { Err(not_understood(format!("{what} is missing"))) } else { Ok(text) }
+    require(&text, what).map(|()| text)
 }

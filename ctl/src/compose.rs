@@ -16,8 +16,8 @@ use std::path::Path;
 use coffer_core::secret::Class;
 use serde_json::{Map, Value};
 
+use crate::client::Labels;
 use crate::limits::COMPOSE_BYTES_MAX;
-use crate::objects::Labels;
 use container::Beside;
 pub(crate) use given::ComposeError;
 use given::Place;

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::objects::Labels;
+use crate::client::Labels;
 use crate::table;
 use crate::template::{Facts, Template, TemplateError};
 

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::objects::Labels;
+use crate::client::Labels;
 
 /// A parsed format.
 #[derive(Debug, PartialEq, Eq)]

@@ -4,8 +4,7 @@ use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
 
-use super::{CallError, Channel, Client, filled, not_understood};
-use crate::limits::PAGES_MAX;
+use super::{CallError, Channel, Client, all_pages, filled};
 pub(crate) use coffer_proto::v1::{
     Binding, CanIResponse, GrantResponse, RightHolder, Subject,
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
@@ -57,17 +56,12 @@ impl Client {
 
     /// All identities and groups that the caller may see, from all pages.
     pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
-        let (mut found, mut after) = (Vec::new(), String::new());
-        for _ in 0..PAGES_MAX {
+        let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
             let page = self.ask(self.access().list(request)).await?;
-            found.extend(page.subjects);
-            if page.next.is_empty() {
-                return Ok(found);
-            }
-            after = page.next;
-        }
-        Err(not_understood("the list of identities does not end"))
+            Ok((page.subjects, page.next))
+        };
+        all_pages("identities", page).await
     }
 
     /// A dry run changes nothing, and is refused if the real one would be.

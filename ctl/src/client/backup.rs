@@ -13,9 +13,9 @@ use zeroize::{Zeroize, Zeroizing};
 
 use super::{Answers, BackupHeader, CallError, Client, not_understood};
 use crate::args::UpdateSwarmArgs;
+use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES};
-use crate::objects::PendingKey;
 
 /// What a backup is opened with: one of them is not empty.
 pub(crate) struct BackupKey {

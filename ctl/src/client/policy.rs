@@ -6,7 +6,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::policy_client::PolicyClient;
 use coffer_proto::v1::requests_client::RequestsClient;
 
-use super::{CallError, Client, not_understood};
+use super::{CallError, Client, all_pages, not_understood};
 use crate::limits::PAGES_MAX;
 pub(crate) use coffer_proto::v1::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 
@@ -27,17 +27,12 @@ impl Client {
 
     /// All requests that the caller may see, from all pages.
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
-        let (mut found, mut after) = (Vec::new(), String::new());
-        for _ in 0..PAGES_MAX {
+        let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
             let page = self.ask(RequestsClient::new(self.channel.clone()).list(request)).await?;
-            found.extend(page.requests);
-            if page.next.is_empty() {
-                return Ok(found);
-            }
-            after = page.next;
-        }
-        Err(not_understood("the list of requests does not end"))
+            Ok((page.requests, page.next))
+        };
+        all_pages("requests", page).await
     }
 
     pub(crate) async fn close_request(

@@ -1,14 +1,26 @@
 //! The swarm's root, and its rotation.
 
-use coffer_proto::v1;
 use coffer_proto::v1::roots_client::RootsClient;
+use coffer_proto::v1::{self, RootStatusResponse};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::{Answers, CallError, Channel, Client, filled};
+use super::{Answers, CallError, Channel, Client, require};
 use crate::codec::{Wipe, Wiped, WipingCodec};
-use crate::objects::{RootPhase, RootRotation, RootStatus, RootWanted};
+use crate::plaintext::Plaintext;
+
+/// A rotation of the root that is wanted.
+pub(crate) struct RootWanted {
+    /// PEM; empty for a root that the managers make.
+    pub(crate) certificate: String,
+    pub(crate) key: Option<Plaintext>,
+    pub(crate) lifetime_secs: Option<u64>,
+    pub(crate) is_for_all: bool,
+    pub(crate) is_compromised: bool,
+    /// URLs of an external CA that signs by it.
+    pub(crate) external: Vec<String>,
+}
 
 impl Wipe for v1::RotateRootRequest {
     fn wipe(&mut self) {
@@ -51,54 +63,21 @@ impl Client {
         self.ask(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
     }
 
-    pub(crate) async fn root_status(&self) -> Result<RootStatus, CallError> {
+    pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {
         status(self.ask(self.roots().status(v1::RootStatusRequest {})).await?)
     }
 
     /// The same, at once and after each change.
     pub(crate) async fn watch_root(
         &self,
-    ) -> Result<Answers<v1::RootStatusResponse, RootStatus>, CallError> {
+    ) -> Result<Answers<v1::RootStatusResponse, RootStatusResponse>, CallError> {
         let stream = self.ask(self.roots().watch(v1::RootStatusRequest {})).await?;
         Ok(Answers::new(&self.host, stream, true, status))
     }
 }
 
-fn status(answer: v1::RootStatusResponse) -> Result<RootStatus, CallError> {
-    Ok(RootStatus {
-        certificate: filled(answer.certificate, "the root's certificate")?,
-        rotation: answer.rotation.map(rotation),
-        away: answer.away.into_iter().map(named).collect(),
-        backup_at: Some(answer.backup_at).filter(|at| *at > 0),
-        external: answer.external,
-        bundle: filled(answer.bundle, "the bundle of roots")?,
-    })
-}
-
-fn named(node: v1::RootNode) -> String {
-    let v1::RootNode { id, hostname } = node;
-    if hostname.is_empty() { id } else { format!("{id} ({hostname})") }
-}
-
-fn rotation(wire: v1::RootRotation) -> RootRotation {
-    let phase = match wire.phase() {
-        v1::RootPhase::Prepared => RootPhase::Prepared,
-        v1::RootPhase::Trusting => RootPhase::Trusting,
-        v1::RootPhase::Reissuing => RootPhase::Reissuing,
-        v1::RootPhase::Retiring => RootPhase::Retiring,
-        v1::RootPhase::Withdrawing => RootPhase::Withdrawing,
-    };
-    let digest = wire.digest.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
-    RootRotation {
-        phase,
-        digest,
-        nodes: wire.nodes,
-        certified: wire.certified,
-        trusting: wire.trusting,
-        missing: wire.missing.into_iter().map(named).collect(),
-        stale: wire.stale.into_iter().map(named).collect(),
-        is_taken_back: wire.is_taken_back,
-        is_compromised: wire.is_compromised,
-        is_unvouched: wire.is_unvouched,
-    }
+fn status(status: RootStatusResponse) -> Result<RootStatusResponse, CallError> {
+    require(&status.certificate, "the root's certificate")?;
+    require(&status.bundle, "the bundle of roots")?;
+    Ok(status)
 }

@@ -8,20 +8,77 @@ use std::num::{NonZeroU32, NonZeroU64};
 use coffer_core::secret::Class;
 use coffer_proto::bound::Bounded;
 use coffer_proto::codec::MessageCodec;
-use coffer_proto::v1;
+use coffer_proto::v1::{self, Holder};
 use prost::Message;
 use tonic::codec::Codec;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::{CallError, Client, convert, not_understood};
+use super::{CallError, Client, Labels, all_pages, not_understood, require};
 use crate::chance;
 use crate::client::RollbackStep;
 use crate::codec::{Wipe, Wiped, WipingCodec};
-use crate::limits::{PAGES_MAX, REQUEST_BYTES_MAX};
-use crate::objects::{Change, Rotation, Traits, Versioned};
+use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
+
+/// What new objects have in common.
+#[derive(Default)]
+pub(crate) struct Traits {
+    pub(crate) labels: Labels,
+    pub(crate) version_limit: Option<NonZeroU32>,
+    /// Empty: values are taken as they are.
+    pub(crate) template_driver: String,
+    /// Empty: values come with the request.
+    pub(crate) driver: String,
+    /// Seconds; 0 for never.
+    pub(crate) driver_refresh: u32,
+}
+
+/// How new versions come in.
+#[derive(Default)]
+pub(crate) struct Rotation {
+    /// Whether tasks read them at once.
+    pub(crate) is_active: bool,
+    /// How many tasks of each service read them first; 0 if that is not wanted.
+    pub(crate) canary: u8,
+    /// A label of the user's own; empty for none.
+    pub(crate) label: String,
+    /// The version index that the object must still have.
+    pub(crate) expected: Option<NonZeroU64>,
+    /// Makes no version of a value that is the current one already.
+    pub(crate) only_changed: bool,
+}
+
+/// What is to change in an object itself.
+pub(crate) struct Change {
+    /// All labels that it is to have, and the version index that they were made from.
+    pub(crate) labels: Option<(Labels, u64)>,
+    /// How many versions are kept.
+    pub(crate) version_limit: Option<NonZeroU32>,
+}
+
+fn value(value: v1::Value) -> Result<v1::Value, CallError> {
+    require(&value.id, "an object's ID")?;
+    require(&value.spec().name, "an object's name")?;
+    Ok(v1::Value { holders: merged(value.holders), ..value })
+}
+
+/// Adds up the entries of each version and service.
+fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
+    holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
+    holders.dedup_by(|next, kept| {
+        let is_same = (next.version, &next.service) == (kept.version, &kept.service);
+        if is_same {
+            kept.tasks = kept.tasks.saturating_add(next.tasks);
+            kept.containers = kept.containers.saturating_add(next.containers);
+            kept.units = kept.units.saturating_add(next.units);
+            kept.is_volume |= next.is_volume;
+        }
+        is_same
+    });
+    holders
+}
 
 impl Client {
     /// Creates all of them or none; their IDs come in the same order.
@@ -93,33 +150,26 @@ impl Client {
         &self,
         class: Class,
         filters: Vec<(String, String)>,
-    ) -> Result<Vec<Versioned>, CallError> {
+    ) -> Result<Vec<v1::Value>, CallError> {
         let pair = |(key, value)| v1::Filter { key, value };
         let filters: Vec<_> = filters.into_iter().map(pair).collect();
-        let (mut found, mut after) = (Vec::new(), String::new());
-        for _ in 0..PAGES_MAX {
+        let page = async |after| {
             let request = v1::ListValuesRequest { limit: 0, after, filters: filters.clone() };
             let page: v1::ListValuesResponse = self.call(class, "List", request).await?;
-            for wire in page.values {
-                found.push(convert::versioned(wire)?);
-            }
-            if page.next.is_empty() {
-                return Ok(found);
-            }
-            after = page.next;
-        }
-        Err(not_understood(format!("the list of {class}s does not end")))
+            Ok((page.values, page.next))
+        };
+        all_pages(&format!("{class}s"), page).await?.into_iter().map(value).collect()
     }
 
     pub(crate) async fn inspect_secret(
         &self,
         class: Class,
         reference: &str,
-    ) -> Result<Versioned, CallError> {
+    ) -> Result<v1::Value, CallError> {
         let request = v1::InspectValueRequest { reference: reference.to_owned() };
         let answer: v1::InspectValueResponse = self.call(class, "Inspect", request).await?;
         let missing = || not_understood(format!("the {class} is missing"));
-        convert::versioned(answer.value.ok_or_else(missing)?)
+        value(answer.value.ok_or_else(missing)?)
     }
 
     pub(crate) async fn remove_secret(

@@ -1,22 +1,58 @@
 //! Services, their tasks, and what the tasks wrote.
 
 use coffer_core::service::ServiceSpec;
-use coffer_proto::v1;
+use coffer_core::service::task::TaskState;
 use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::v1::{self, LogsChunk, Task};
 use coffer_service_spec::Service;
 use coffer_service_spec::message::spec_to;
 
-use super::{Answers, CallError, Channel, Client, convert, filled, not_understood};
+use super::{Answers, CallError, Channel, Client, all_pages, filled, not_understood, require};
 use crate::chance;
 use crate::client::VolumeStatus;
-use crate::limits::PAGES_MAX;
-use crate::objects::{LogLine, Task};
 
 /// What tasks wrote, line by line.
-pub(crate) type LogLines = Answers<v1::LogsChunk, LogLine>;
+pub(crate) type LogLines = Answers<v1::LogsChunk, LogsChunk>;
 
 fn service(answer: v1::Service) -> Result<Service, CallError> {
     Service::try_from(answer).map_err(|error| not_understood(error.to_string()))
+}
+
+/// A task's states as ordered values, and its place.
+pub(crate) trait TaskExt {
+    fn current(&self) -> TaskState;
+    fn desired(&self) -> TaskState;
+    /// Returns its slot, or for a global service its node.
+    fn place(&self) -> String;
+}
+
+/// A task with an unknown state is refused when it arrives.
+impl TaskExt for Task {
+    fn current(&self) -> TaskState {
+        TaskState::from_number(self.state).unwrap_or(TaskState::New)
+    }
+
+    fn desired(&self) -> TaskState {
+        TaskState::from_number(self.desired_state).unwrap_or(TaskState::New)
+    }
+
+    fn place(&self) -> String {
+        if self.slot == 0 { self.node_id.clone() } else { self.slot.to_string() }
+    }
+}
+
+fn task(task: Task) -> Result<Task, CallError> {
+    require(&task.id, "a task's ID")?;
+    let is_unknown = |number: &i32| TaskState::from_number(*number).is_none();
+    match [task.state, task.desired_state].into_iter().find(is_unknown) {
+        Some(number) => Err(not_understood(format!("task state {number} is not known"))),
+        None => Ok(task),
+    }
+}
+
+fn log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
+    let has_stream = line.stream() != v1::LogStream::Unknown;
+    has_stream.then_some(line).ok_or_else(|| not_understood("a log line names no stream"))
 }
 
 impl Client {
@@ -35,19 +71,12 @@ impl Client {
 
     /// Lists all services, the ones that are volumes included.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
-        let (mut found, mut after) = (Vec::new(), String::new());
-        for _ in 0..PAGES_MAX {
+        let page = async |after| {
             let request = v1::ListServicesRequest { limit: 0, after, with_volumes: true };
             let page = self.ask(self.services().list_services(request)).await?;
-            for wire in page.services {
-                found.push(service(wire)?);
-            }
-            if page.next.is_empty() {
-                return Ok(found);
-            }
-            after = page.next;
-        }
-        Err(not_understood("the list of services does not end"))
+            Ok((page.services, page.next))
+        };
+        all_pages("services", page).await?.into_iter().map(service).collect()
     }
 
     pub(crate) async fn inspect_service(&self, reference: &str) -> Result<Service, CallError> {
@@ -70,7 +99,7 @@ impl Client {
         let request = v1::InspectServiceRequest { reference: id.to_owned() };
         let stream = self.ask(self.services().watch(request)).await?;
         Ok(Answers::new(&self.host, stream, true, |both: v1::ServiceAndTasks| {
-            let tasks = both.tasks.into_iter().map(convert::task).collect::<Result<_, _>>()?;
+            let tasks = both.tasks.into_iter().map(task).collect::<Result<_, _>>()?;
             let wire = both.service.ok_or_else(|| not_understood("the service is missing"))?;
             Ok((service(wire)?, tasks))
         }))
@@ -89,7 +118,7 @@ impl Client {
     async fn tasks_of(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
         let answer = self.ask(self.services().tasks(request)).await?;
-        answer.tasks.into_iter().map(convert::task).collect()
+        answer.tasks.into_iter().map(task).collect()
     }
 
     /// Gives a service another specification, if it is still as it was seen.
@@ -144,6 +173,6 @@ impl Client {
     ) -> Result<LogLines, CallError> {
         let request = v1::LogsRequest { reference: reference.to_owned(), follow, tail, since };
         let stream = self.ask(self.services().logs(request)).await?;
-        Ok(Answers::new(&self.host, stream, follow, convert::log_line))
+        Ok(Answers::new(&self.host, stream, follow, log_line))
     }
 }

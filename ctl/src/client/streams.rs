@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use coffer_proto::v1;
 use coffer_proto::v1::events_client::EventsClient;
+use coffer_proto::v1::{self, Event};
 use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::metadata::MetadataMap;
 
-use super::{CallError, Client, convert, translate};
+use super::{CallError, Client, translate};
 use crate::host::Host;
 use crate::limits::CALL_DEADLINE;
-use crate::objects::Event;
 
 /// Says when the last event happened that the daemon has forgotten.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
@@ -80,7 +79,7 @@ impl Client {
             })
         };
         let (stream, forgotten_until) = self.ask(call).await?;
-        let stream = Answers::new(&self.host, stream, true, convert::event);
+        let stream = Answers::new(&self.host, stream, true, event);
         Ok(Events { stream, forgotten_until })
     }
 }
@@ -89,4 +88,10 @@ impl Client {
 fn forgotten_until(metadata: &MetadataMap) -> i64 {
     let text = metadata.get(FORGOTTEN_UNTIL).and_then(|value| value.to_str().ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+fn event(event: Event) -> Result<Event, CallError> {
+    super::require(&event.kind, "an event's kind")?;
+    super::require(&event.action, "an event's action")?;
+    Ok(event)
 }

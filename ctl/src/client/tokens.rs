@@ -1,11 +1,9 @@
 //! Calls about join tokens beside the standing ones.
 
-use coffer_proto::v1;
 use coffer_proto::v1::tokens_client::TokensClient;
+use coffer_proto::v1::{self, CreateTokenResponse, Token};
 
-use super::nodes::role;
-use super::{CallError, Channel, Client, filled, not_understood};
-use crate::objects::{MadeToken, Token};
+use super::{CallError, Channel, Client, require};
 
 impl Client {
     fn tokens_client(&self) -> TokensClient<Channel> {
@@ -14,23 +12,21 @@ impl Client {
 
     pub(crate) async fn create_token(
         &self,
-        of_role: &str,
+        role: v1::NodeRole,
         ttl_secs: Option<u64>,
         uses: Option<u32>,
-    ) -> Result<MadeToken, CallError> {
-        let request = v1::CreateTokenRequest { role: role(of_role).into(), ttl_secs, uses };
+    ) -> Result<CreateTokenResponse, CallError> {
+        let request = v1::CreateTokenRequest { role: role.into(), ttl_secs, uses };
         let answer = self.ask(self.tokens_client().create(request)).await?;
-        let listed = answer.listed.ok_or_else(|| not_understood("the token's ID is missing"))?;
-        Ok(MadeToken {
-            token: filled(answer.token, "the token")?,
-            listed: token(listed)?,
-            address: filled(answer.advertise_addr, "the manager's address")?,
-        })
+        require(answer.listed.as_ref().map_or("", |token| &token.id), "the token's ID")?;
+        require(&answer.token, "the token")?;
+        require(&answer.advertise_addr, "the manager's address")?;
+        Ok(answer)
     }
 
     pub(crate) async fn tokens(&self) -> Result<Vec<Token>, CallError> {
         let answer = self.ask(self.tokens_client().list(v1::ListTokensRequest {})).await?;
-        answer.tokens.into_iter().map(token).collect()
+        Ok(answer.tokens)
     }
 
     pub(crate) async fn revoke_token(&self, reference: &str) -> Result<(), CallError> {
@@ -38,26 +34,4 @@ impl Client {
         self.ask(self.tokens_client().revoke(request)).await?;
         Ok(())
     }
-}
-
-fn token(wire: v1::Token) -> Result<Token, CallError> {
-    let role = match wire.role() {
-        v1::NodeRole::Worker => "worker",
-        v1::NodeRole::Manager => "manager",
-    };
-    let standing = match wire.standing() {
-        v1::TokenStanding::Good => "good",
-        v1::TokenStanding::Expired => "expired",
-        v1::TokenStanding::UsedUp => "used up",
-        v1::TokenStanding::Revoked => "revoked",
-    };
-    Ok(Token {
-        role,
-        standing,
-        created_at: wire.created_at,
-        ends_at: wire.ends_at,
-        uses: wire.uses,
-        uses_max: wire.uses_max,
-        id: filled(wire.id, "the token's ID")?,
-    })
 }

@@ -1,12 +1,14 @@
 //! `coffer swarm ca`: the root's certificate, what it signed, and what of that was taken back.
 
+use coffer_proto::v1::{Certificate, VerifyCertificateLogResponse};
+use data_encoding::HEXLOWER;
+
 use crate::args::{CaArgs, CaCommand, CaLogArgs};
-use crate::client::Client;
+use crate::client::{Client, Labels};
 use crate::commands::root;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::{Certificate, ChainReport, Labels};
 use crate::{human, out};
 
 const COLUMNS: &[Column] = &[
@@ -58,20 +60,21 @@ fn row(certificate: Certificate) -> Row {
     let cells = vec![
         certificate.number.to_string(),
         issued,
-        certificate.kind.to_owned(),
+        certificate.kind().word().to_owned(),
         certificate.node,
         ends,
-        certificate.serial,
+        HEXLOWER.encode(&certificate.serial),
         begins,
-        certificate.digest,
-        certificate.key,
-        certificate.chain,
+        HEXLOWER.encode(&certificate.digest),
+        HEXLOWER.encode(&certificate.key),
+        HEXLOWER.encode(&certificate.chain),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-fn verdict(report: ChainReport) -> Result<String, ChainBroken> {
-    let ChainReport { first, count, head, broken } = report;
+fn verdict(report: VerifyCertificateLogResponse) -> Result<String, ChainBroken> {
+    let VerifyCertificateLogResponse { first, count, head, broken, .. } = report;
+    let head = HEXLOWER.encode(&head);
     match (broken.as_str(), first) {
         ("", 0) => Ok("0 certificates".to_owned()),
         ("", 1) => Ok(format!("{count} certificates, all of them, chain whole, head {head}")),
@@ -88,10 +91,11 @@ mod tests {
 
     #[test]
     fn a_verdict_says_from_where_on_the_chain_holds() {
-        let report = |first, broken: &str| ChainReport {
+        let report = |first, broken: &str| VerifyCertificateLogResponse {
             first,
             count: 9,
-            head: "ab".to_owned(),
+            head: vec![0xab],
+            index: 0,
             broken: broken.to_owned(),
         };
         for (report, expected) in [

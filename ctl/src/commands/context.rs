@@ -1,11 +1,11 @@
 //! `coffer context`: the clusters that this user knows. No daemon is asked.
 
 use crate::args::{ContextCommand, ListArgs};
+use crate::client::Labels;
 use crate::context::{self, Context, ContextError, ContextName, LOCAL};
 use crate::exit::{self, Failure};
 use crate::host::{self, Choice};
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::session::{self, Session};
 use crate::{clock, human, out};
 

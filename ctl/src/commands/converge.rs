@@ -5,14 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coffer_core::service::task::TaskState;
 use coffer_core::service::{Cause, Progress as Stage, RestartCondition};
+use coffer_proto::v1::Task;
 use coffer_service_spec::Service;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::Client;
+use crate::client::{Client, TaskExt as _};
 use crate::commands::service::ServiceError;
 use crate::exit::Failure;
-use crate::objects::{Task, TaskState};
 use crate::out;
 use crate::signals::Signals;
 
@@ -124,8 +125,8 @@ impl Progress {
         // A task that was to end has done so.
         let ends = service.spec.restart.condition != RestartCondition::Always;
         let is_up = |task: &&Task| {
-            let runs = task.state == TaskState::Running && task.desired == TaskState::Running;
-            !task.is_outdated && (runs || (ends && task.state == TaskState::Complete))
+            let runs = task.current() == TaskState::Running && task.desired() == TaskState::Running;
+            !task.is_outdated && (runs || (ends && task.current() == TaskState::Complete))
         };
         let up: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::place).collect();
         let up = u64::try_from(up.len()).unwrap_or(u64::MAX).min(wanted);
@@ -162,9 +163,10 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
 
 /// Whoever was told to end has not failed, whatever the exit code.
 fn is_failure(task: &Task) -> bool {
-    let is_done = (task.state, task.desired) == (TaskState::Complete, TaskState::Complete);
-    let ended_itself = task.state != TaskState::Shutdown && !is_done && task.exit_code.is_some();
-    task.state.has_ended() && (!task.error.is_empty() || ended_itself)
+    let is_done = (task.current(), task.desired()) == (TaskState::Complete, TaskState::Complete);
+    let ended_itself =
+        task.current() != TaskState::Shutdown && !is_done && task.exit_code.is_some();
+    task.current().has_ended() && (!task.error.is_empty() || ended_itself)
 }
 
 fn describe(task: &Task) -> String {

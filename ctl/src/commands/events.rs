@@ -1,15 +1,15 @@
 //! `coffer events`: one line for each change of an object, from an index or a moment on.
 
+use coffer_proto::v1::Event;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::args::{EventsArgs, Since};
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Client, Labels, Refusal};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::EVENTS_QUIET;
 use crate::lines::LineFormat;
-use crate::objects::Event;
 use crate::{clock, human, out};
 
 const KINDS: &[&str] = &["secret", "config", "service", "node", "swarm", "token"];
@@ -175,10 +175,18 @@ fn shown(format: &LineFormat, event: &Event) -> Result<String, Failure> {
     Ok(format.render(&fields, || plain(event))?)
 }
 
+/// Returns its name, and what changed.
+fn attributes(event: &Event) -> Labels {
+    let mut attributes = event.changes.clone();
+    attributes.insert("name".to_owned(), event.name.clone());
+    attributes.extend(event.is_by_root.then(|| ("by".to_owned(), "root".to_owned())));
+    attributes
+}
+
 fn plain(event: &Event) -> String {
-    let Event { at, kind, action, id, attributes, index: _ } = event;
+    let Event { at, kind, action, id, .. } = event;
     let attributes: Vec<_> =
-        attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
     let (at, attributes) = (human::rfc3339_fixed(*at), attributes.join(", "));
     out::printable(&format!("{at} {kind} {action} {id} ({attributes})"))
 }
@@ -187,7 +195,7 @@ fn fields(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value {
     json!({
         "Type": event.kind,
         "Action": event.action,
-        "Actor": {"ID": event.id, "Attributes": event.attributes},
+        "Actor": {"ID": event.id, "Attributes": attributes(event)},
         scope: "swarm",
         time: event.at.div_euclid(human::NS_PER_SEC),
         nanos: event.at,
@@ -201,8 +209,15 @@ mod tests {
 
     fn event(kind: &str, action: &str) -> Event {
         let [kind, action, id, name] = [kind, action, "i", "n"].map(str::to_owned);
-        let attributes = [("name".to_owned(), name)].into();
-        Event { index: 7, at: 1_795_206_672_500_000_000, kind, action, id, attributes }
+        Event {
+            index: 7,
+            at: 1_795_206_672_500_000_000,
+            kind,
+            action,
+            id,
+            name,
+            ..Event::default()
+        }
     }
 
     #[test]

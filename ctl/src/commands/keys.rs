@@ -2,10 +2,11 @@
 //!
 //! Interrupted, it leaves the rotation alone: the daemon goes on without an onlooker.
 
+use coffer_proto::v1::KeyStatus;
+
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::KeyStatus;
 use crate::out;
 use crate::signals::Signals;
 
@@ -47,7 +48,7 @@ async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
 }
 
 fn is_over(status: &KeyStatus) -> bool {
-    status.values_left == 0 && status.epochs_kept == 1
+    status.values_left == 0 && status.epochs_kept.len() == 1
 }
 
 fn said(status: &KeyStatus) -> String {
@@ -72,7 +73,7 @@ mod tests {
             (1, 1, "sealing anew under epoch 2: 1 values left"),
             (0, 1, over),
         ] {
-            let status = KeyStatus { epoch: 2, values_left, epochs_kept };
+            let status = KeyStatus { epoch: 2, values_left, epochs_kept: vec![2; epochs_kept] };
             assert_eq!(said(&status), expected, "{values_left} left, {epochs_kept} kept");
         }
     }

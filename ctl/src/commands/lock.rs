@@ -2,12 +2,12 @@
 
 use std::io::{IsTerminal, Read};
 
+use coffer_proto::v1::AwaitLockResponse;
 use zeroize::Zeroizing;
 
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Client, PendingKey, Refusal, UnlockKeys};
 use crate::exit::Failure;
 use crate::host::{Host, Reading};
-use crate::objects::{LockedDisks, PendingKey, UnlockKeys};
 use crate::plaintext::ReadError;
 use crate::{out, prompt};
 
@@ -83,14 +83,14 @@ pub(crate) async fn follow(client: &Client, key: Option<PendingKey>) -> Result<(
 
 /// Waits for the managers' disks, and names the managers that have not confirmed the change.
 async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failure> {
-    let LockedDisks { has_old_audit, unconfirmed } = client.await_lock().await?;
+    let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
             "This manager's disk is locked, and its log, snapshot and node key are new. The data \
              key will be rotated in a few seconds. Old copies of this disk still hold the CA's \
              key: run 'coffer swarm ca --rotate'.",
         );
-        if has_old_audit {
+        if old_audit {
             out::error_line(
                 "Records of the audit from before stay under the earlier disk key; they hold no value.",
             );

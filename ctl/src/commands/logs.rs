@@ -1,11 +1,12 @@
 //! `coffer service logs`: what the tasks wrote, each line with the task that wrote it.
 
+use coffer_proto::v1::{LogStream, LogsChunk};
+
 use crate::args::LogsArgs;
 use crate::client::Client;
 use crate::commands::service::short_id;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::LogLine;
 use crate::{clock, human, out};
 
 /// Prints lines until there are no more; what went to standard error goes there again.
@@ -22,7 +23,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let since = args.since.map_or(0, |moment| moment.seen_from(clock::now_ns()));
     let mut logs = client.logs(&service.id, args.follow, args.tail.0, since).await?;
     while let Some(line) = logs.next().await? {
-        out::log_line(line.is_stderr, &look.prefix(&line), &line.line)?;
+        out::log_line(line.stream() == LogStream::Stderr, &look.prefix(&line), &line.line)?;
     }
     Ok(())
 }
@@ -37,13 +38,13 @@ pub(crate) struct Look {
 
 impl Look {
     /// `web.1.0123456789ab@host    | `, so wide that the bars of all slots stand in one column.
-    pub(crate) fn prefix(&self, line: &LogLine) -> String {
+    pub(crate) fn prefix(&self, line: &LogsChunk) -> String {
         let time = if self.timestamps { human::rfc3339(line.at) + " " } else { String::new() };
         let id =
             if self.with_ids { format!(".{}", short_id(&line.task_id)) } else { String::new() };
         let slot = line.slot.to_string();
         let padding = " ".repeat(self.widest_slot.saturating_sub(slot.len()));
-        format!("{time}{}.{slot}{id}@{}{padding}    | ", self.service, line.hostname)
+        format!("{time}{}.{slot}{id}@{}{padding}    | ", self.service, line.node_hostname)
     }
 }
 
@@ -53,11 +54,11 @@ mod tests {
 
     #[test]
     fn a_line_names_its_task_and_its_node() {
-        let line = |slot| LogLine {
+        let line = |slot| LogsChunk {
             task_id: "t".repeat(25),
             slot,
-            hostname: "host".to_owned(),
-            is_stderr: false,
+            node_hostname: "host".to_owned(),
+            stream: 0,
             at: 1_500_000_000,
             line: Vec::new(),
         };

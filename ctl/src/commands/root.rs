@@ -5,12 +5,13 @@
 use std::path::Path;
 
 use coffer_core::secret::Class;
+use coffer_proto::v1::{RootNode, RootPhase, RootRotation, RootStatusResponse};
+use data_encoding::HEXLOWER;
 
 use crate::args::{ExternalCa, RootArgs};
-use crate::client::Client;
+use crate::client::{Client, RootWanted};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::{RootPhase, RootRotation, RootStatus, RootWanted};
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{human, out};
@@ -196,7 +197,7 @@ async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
     }
 }
 
-fn done(status: &RootStatus, quiet: bool, was_compromised: bool) -> std::io::Result<()> {
+fn done(status: &RootStatusResponse, quiet: bool, was_compromised: bool) -> std::io::Result<()> {
     if quiet {
         return Ok(());
     }
@@ -211,15 +212,20 @@ fn done(status: &RootStatus, quiet: bool, was_compromised: bool) -> std::io::Res
 }
 
 /// Who signs, if it is not the managers.
-fn signer(status: &RootStatus) -> Option<String> {
+fn signer(status: &RootStatusResponse) -> Option<String> {
     let urls = status.external.join(", ");
     (!urls.is_empty()).then(|| format!("Certificates are signed by the external CA at {urls}."))
+}
+
+fn named(RootNode { id, hostname }: &RootNode) -> String {
+    if hostname.is_empty() { id.clone() } else { format!("{id} ({hostname})") }
 }
 
 /// Docker's three lines, and what it does not say.
 fn progress(rotation: &RootRotation) -> Vec<String> {
     let RootRotation { digest, nodes, certified, trusting, .. } = rotation;
-    let phase = match rotation.phase {
+    let digest = HEXLOWER.encode(digest);
+    let phase = match rotation.phase() {
         RootPhase::Prepared => "the root is ready",
         RootPhase::Trusting => "nodes are told to trust both roots",
         RootPhase::Reissuing => "nodes take new certificates",
@@ -240,12 +246,12 @@ fn progress(rotation: &RootRotation) -> Vec<String> {
         );
     }
     if !rotation.missing.is_empty() {
-        let missing = rotation.missing.join(", ");
+        let missing = rotation.missing.iter().map(named).collect::<Vec<_>>().join(", ");
         lines.push(format!(
             "  waited for: {missing}; if one does not follow, look at its log, or take it out: coffer node rm --force"
         ));
     }
-    let stale = rotation.stale.iter();
+    let stale = rotation.stale.iter().map(named);
     lines.extend(stale.map(|node| {
         if rotation.is_compromised || rotation.is_unvouched {
             format!("  not waited for: {node}; it has to join again")
@@ -257,14 +263,14 @@ fn progress(rotation: &RootRotation) -> Vec<String> {
 }
 
 /// Where the old key may still be, and what no rotation changes by itself.
-fn advice(status: &RootStatus, was_compromised: bool) -> Vec<String> {
+fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    for node in &status.away {
+    for node in status.away.iter().map(named) {
         lines.push(format!(
             "Manager {node} is down: its disk may hold the old root's key until it is back."
         ));
     }
-    let backups = match status.backup_at {
+    let backups = match Some(status.backup_at).filter(|at| *at > 0) {
         Some(at) => format!(
             "Backups hold the old root's key, too, those until {} at least: make new ones, and destroy the old.",
             human::rfc3339(at)
@@ -285,18 +291,19 @@ fn advice(status: &RootStatus, was_compromised: bool) -> Vec<String> {
 mod tests {
     use super::*;
 
+    fn node(id: &str, hostname: &str) -> RootNode {
+        RootNode { id: id.to_owned(), hostname: hostname.to_owned() }
+    }
+
     fn rotation() -> RootRotation {
         RootRotation {
-            phase: RootPhase::Reissuing,
-            digest: "ab01".into(),
+            phase: RootPhase::Reissuing.into(),
+            digest: vec![0xab, 1],
             nodes: 3,
             certified: 1,
             trusting: 2,
-            missing: vec![],
-            stale: vec!["n4 (host)".into()],
-            is_taken_back: false,
-            is_compromised: false,
-            is_unvouched: false,
+            stale: vec![node("n4", "host")],
+            ..RootRotation::default()
         }
     }
 
@@ -312,7 +319,7 @@ mod tests {
                 "  not waited for: n4 (host); once back, it follows if it trusts either root, or else joins again",
             ]
         );
-        let missing = vec!["n2 (a)".to_owned(), "n3 (b)".to_owned()];
+        let missing = vec![node("n2", "a"), node("n3", "b")];
         let waits = progress(&RootRotation { missing, ..rotation() });
         assert!(waits[4].starts_with("  waited for: n2 (a), n3 (b); if one"), "{waits:?}");
         let back = progress(&RootRotation { is_taken_back: true, ..rotation() });
@@ -326,15 +333,8 @@ mod tests {
 
     #[test]
     fn who_may_still_hold_the_old_key_is_named() {
-        let away = vec!["n4 (host)".to_owned()];
-        let status = RootStatus {
-            certificate: "pem".into(),
-            rotation: None,
-            away,
-            backup_at: None,
-            external: Vec::new(),
-            bundle: "pem".into(),
-        };
+        let away = vec![node("n4", "host")];
+        let status = RootStatusResponse { away, ..RootStatusResponse::default() };
         let said = advice(&status, true).join("\n");
         for part in ["Manager n4 (host) is down", "Backups that were made before", "rotate-keys"] {
             assert!(said.contains(part), "{said}");

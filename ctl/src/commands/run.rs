@@ -6,16 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::name::ServiceName;
+use coffer_core::service::task::TaskState;
 use coffer_core::service::{Follow, Placement, RestartCondition, ServiceSpec, TaskSpec};
+use coffer_proto::v1::{LogStream, Task};
 use tokio::time::timeout;
 
 use crate::args::{RunArgs, SettingArgs};
-use crate::client::{Client, LogLines};
+use crate::client::{Client, LogLines, TaskExt as _};
 use crate::commands::service;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::POLL_EVERY;
-use crate::objects::{Task, TaskState};
 use crate::signals::Signals;
 use crate::{chance, out};
 
@@ -98,7 +99,7 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
             biased;
             line = lines.next() => {
                 let line = line?.ok_or(RunError::Gone)?;
-                out::raw_line(line.is_stderr, "", &line.line)?;
+                out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
                 said += 1;
             }
             () = signals.next() => {
@@ -149,10 +150,10 @@ fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
         // One that was to end is forgotten then.
         return Ok(is_stopped.then_some(130));
     };
-    if !task.state.has_ended() {
+    if !task.current().has_ended() {
         return Ok(None);
     }
-    ended(task.state, task.exit_code, &task.error).map(Some)
+    ended(task.current(), task.exit_code, &task.error).map(Some)
 }
 
 /// Everything that the command said is there by now; how much that is, is asked for.
@@ -176,7 +177,7 @@ async fn last_lines(
         };
         let Ok(line) = timeout(patience, lines.next()).await else { break };
         let Some(line) = line? else { break };
-        out::raw_line(line.is_stderr, "", &line.line)?;
+        out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
         said += 1;
     }
     Ok(())
@@ -218,7 +219,7 @@ mod tests {
             ),
             (vec![task(TaskState::Rejected, None, "no key")], false, not_started("no key", 125)),
         ] {
-            let states: Vec<_> = tasks.iter().map(|task| task.state.word()).collect();
+            let states: Vec<_> = tasks.iter().map(|task| task.current().word()).collect();
             assert_eq!(code(&tasks, is_stopped), expected, "{states:?}");
         }
     }

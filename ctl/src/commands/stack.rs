@@ -14,7 +14,7 @@ use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
 use crate::args::{ComposeArgs, ListArgs, StackCommand};
-use crate::client::Client;
+use crate::client::{Client, Labels};
 use crate::commands::service;
 use crate::commands::tasks::{self, Of};
 use crate::compose::{self, File, STACK_LABEL};
@@ -23,7 +23,6 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::COMPOSE_BYTES_MAX;
 use crate::listing::{Column, Format, Listing, Row, shown};
-use crate::objects::Labels;
 use crate::{natural, out};
 
 /// Why a stack is not what it should be.
@@ -158,7 +157,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
             for value in client.list_secrets(class, of_label(stack)).await? {
                 out::progress(format_args!("Removing {class} {}", value.name))?;
                 count += 1;
-                errors.extend(client.remove_secret(class, &value.meta.id).await.err());
+                errors.extend(client.remove_secret(class, &value.id).await.err());
             }
         }
         if count == 0 {

@@ -2,13 +2,14 @@
 
 use std::io::{IsTerminal, Read};
 
+use coffer_proto::v1::{Availability, InitResponse, ManagerAsked, NodeRole, RemainsFound};
+
 use crate::args::{ExternalCa, JoinArgs, SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::client::{Client, StatusResponse};
 use crate::commands::versioned::confirm;
 use crate::commands::{lock, role_progress, root};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::{AskedManager, Initialized, Remains};
 use crate::{clock, human, out};
 
 /// What stands above the reason.
@@ -56,13 +57,13 @@ pub(crate) async fn init(
 ) -> Result<(), Failure> {
     let brought = root::external_root(&external)?;
     let client = Client::connect(host).await?;
-    let mut made = client.init(advertise_addr, autolock, volumes, settings).await?;
+    let (mut made, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
     if let Some(wanted) = brought {
         // It is founded under a root of its own: the external CA is asked by a node of the swarm.
         if let Err(error) = root::change_to(&client, wanted).await {
             out::error_line(SWARM_WITHOUT_EXTERNAL);
             // The swarm exists, and its disk is already locked.
-            if let Some(key) = &made.unlock_key {
+            if let Some(key) = &unlock_key {
                 lock::print_and_activate(&client, "", key).await?;
             }
             return Err(error);
@@ -71,7 +72,7 @@ pub(crate) async fn init(
     }
     out::progress(init_text(&made))?;
     out::progress(FIRST_PERSON)?;
-    match &made.unlock_key {
+    match &unlock_key {
         Some(key) => lock::print_and_activate(&client, "\n", key).await,
         None => Ok(()),
     }
@@ -100,8 +101,8 @@ pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), 
     Ok(out::line(init_text(&made))?)
 }
 
-fn remains_text(status: &StatusResponse, remains: &Remains, now_ns: i64) -> String {
-    let others: Vec<_> = remains.others.iter().map(asked_text).collect();
+fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) -> String {
+    let others: Vec<_> = remains.asked.iter().map(asked_text).collect();
     format!(
         "This manager holds cluster {} up to entry {} of term {}, changed last {}: {}.\n\
          What other managers acknowledged after that is lost. These are fenced off for ever, and join \
@@ -109,33 +110,39 @@ fn remains_text(status: &StatusResponse, remains: &Remains, now_ns: i64) -> Stri
         status.cluster_id,
         remains.last_index,
         remains.term,
-        human::age(now_ns, remains.changed_at),
+        human::age(now_ns, remains.at),
         human::holdings([status.secrets, status.configs, status.services, status.nodes]),
         if others.is_empty() { "  none".to_owned() } else { others.join("\n") }
     )
 }
 
-fn asked_text(one: &AskedManager) -> String {
+fn asked_text(one: &ManagerAsked) -> String {
     let answer = match one {
-        AskedManager { answers: false, .. } => "does not answer",
-        AskedManager { is_stranger: true, .. } => {
+        ManagerAsked { answers: false, .. } => "does not answer",
+        ManagerAsked { is_stranger: true, .. } => {
             "a manager answers there with an unknown key, and has no leader either"
         }
-        AskedManager { .. } => "answers, and has no leader either",
+        ManagerAsked { .. } => "answers, and has no leader either",
     };
-    format!("  {}  {}  {answer}", one.name, one.addr)
+    let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
+    format!("  {name}  {}  {answer}", one.addr)
 }
 
-fn init_text(made: &Initialized) -> String {
+fn init_text(made: &InitResponse) -> String {
     format!(
         "Swarm initialized: current node ({}) is now a manager.\n\n{}\n\
          To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.",
         made.node_id,
-        join_text("worker", &made.worker_token, &made.address)
+        join_text(NodeRole::Worker, &made.worker_token, &made.advertise_addr)
     )
 }
 
-pub(crate) fn join_text(role: &str, token: &str, address: &str) -> String {
+pub(crate) fn parse_role(word: &str) -> Result<NodeRole, SwarmError> {
+    NodeRole::from_word(word).ok_or_else(|| SwarmError::UnknownRole(word.to_owned()))
+}
+
+pub(crate) fn join_text(role: NodeRole, token: &str, address: &str) -> String {
+    let role = role.word();
     format!(
         "To add a {role} to this swarm, run the following command:\n\n    \
          coffer swarm join --token {token} {address}\n"
@@ -144,22 +151,20 @@ pub(crate) fn join_text(role: &str, token: &str, address: &str) -> String {
 
 /// Makes this node one of a cluster's.
 pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
-    if !["active", "pause", "drain"].contains(&args.availability.as_str()) {
-        return Err(SwarmError::Availability(args.availability).into());
-    }
+    let availability = Availability::from_word(&args.availability)
+        .ok_or(SwarmError::Availability(args.availability))?;
     let token = match args.token.as_str() {
         "" => return Err(SwarmError::NoToken.into()),
         "-" => typed_token()?,
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
-    let joining =
-        client.join(args.remote, token, args.advertise_addr, &args.availability, args.volumes);
+    let joining = client.join(args.remote, token, args.advertise_addr, availability, args.volumes);
     let joined = role_progress::show(host, "self", joining).await?;
-    if !joined.is_done {
+    if !joined.done {
         return Err(SwarmError::StillJoining.into());
     }
-    Ok(out::line(format_args!("This node joined a swarm as a {}.", joined.role))?)
+    Ok(out::line(format_args!("This node joined a swarm as a {}.", joined.role().word()))?)
 }
 
 fn typed_token() -> Result<String, Failure> {
@@ -189,24 +194,22 @@ pub(crate) async fn join_token(
     rotate: bool,
     quiet: bool,
 ) -> Result<(), Failure> {
-    if !["worker", "manager"].contains(&role) {
-        return Err(SwarmError::UnknownRole(role.to_owned()).into());
-    }
+    let role = parse_role(role)?;
     let client = Client::connect(host).await?;
     let tokens =
         if rotate { client.rotate_token(role).await? } else { client.join_tokens().await? };
-    let token = match tokens.manager {
-        _ if role == "worker" => &tokens.worker,
-        Ok(ref token) => token,
-        Err(why) => return Err(SwarmError::Withheld(why).into()),
+    let token = match role {
+        NodeRole::Worker => &tokens.worker,
+        NodeRole::Manager if tokens.manager_withheld.is_empty() => &tokens.manager,
+        NodeRole::Manager => return Err(SwarmError::Withheld(tokens.manager_withheld).into()),
     };
     if quiet {
         return Ok(out::line(token)?);
     }
     if rotate {
-        out::line(format_args!("Successfully rotated {role} join token.\n"))?;
+        out::line(format_args!("Successfully rotated {} join token.\n", role.word()))?;
     }
-    Ok(out::line(join_text(role, token, &tokens.address))?)
+    Ok(out::line(join_text(role, token, &tokens.advertise_addr))?)
 }
 
 /// Changes what holds for the whole cluster: all that is asked for, or nothing if some of it is refused.
@@ -244,9 +247,14 @@ mod tests {
 
     #[test]
     fn the_texts_are_swarms() {
-        let [node_id, worker_token, address] = ["N", "T", "A"].map(str::to_owned);
+        let [node_id, worker_token, advertise_addr] = ["N", "T", "A"].map(str::to_owned);
         assert_eq!(
-            init_text(&Initialized { node_id, worker_token, address, unlock_key: None }),
+            init_text(&InitResponse {
+                node_id,
+                worker_token,
+                advertise_addr,
+                ..InitResponse::default()
+            }),
             "Swarm initialized: current node (N) is now a manager.\n\n\
              To add a worker to this swarm, run the following command:\n\n    \
              coffer swarm join --token T A\n\n\

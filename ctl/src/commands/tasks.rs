@@ -4,17 +4,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use coffer_core::service::Word;
+use coffer_core::service::task::TaskState;
 use coffer_core::state::filter::Pairs;
+use coffer_proto::v1::Task;
 use coffer_service_spec::Service;
+use coffer_service_spec::message::container_from;
 
 use crate::args::TaskListArgs;
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, Labels, TaskExt as _};
 use crate::commands::service::{SHORT_COMMAND, quoted, short_id, started};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::{Labels, Task, TaskState};
 use crate::{clock, human, natural, out, table};
 
 const COLUMNS: &[Column] = &[
@@ -98,9 +100,9 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let (mut seen, mut taken) = (BTreeSet::new(), BTreeSet::new());
     for task in tasks {
         let is_newest = seen.insert(task.slot);
-        let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.state);
-        let is_done = task.desired == TaskState::Complete && !task.is_outdated;
-        if !task.desired.has_ended() || is_done || is_newest && is_last {
+        let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.current());
+        let is_done = task.desired() == TaskState::Complete && !task.is_outdated;
+        if !task.desired().has_ended() || is_done || is_newest && is_last {
             taken.insert(task.slot);
         }
     }
@@ -108,16 +110,11 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         id: "-".to_owned(),
         service_name: spec.name.to_string(),
         slot,
-        node_id: String::new(),
-        node_hostname: String::new(),
-        state: TaskState::Pending,
-        desired: TaskState::Running,
-        status_at: 0,
+        state: TaskState::Pending.number(),
+        desired_state: TaskState::Running.number(),
         error: service.obstacle.clone(),
-        exit_code: None,
         command: started(spec),
-        is_outdated: false,
-        container: None,
+        ..Task::default()
     };
     (1..=spec.replicas).filter(|slot| !taken.contains(slot)).map(task).collect()
 }
@@ -127,7 +124,7 @@ fn is_wanted(filters: &Pairs, task: &Task) -> bool {
     filters.admits("id", |id| task.id.starts_with(id))
         && filters.admits("name", |wanted| name.starts_with(wanted))
         && filters.admits("node", |node| node == task.node_hostname || node == task.node_id)
-        && filters.admits("desired-state", |state| state == task.desired.word().to_lowercase())
+        && filters.admits("desired-state", |state| state == task.desired().word().to_lowercase())
 }
 
 /// How rows are to look.
@@ -141,7 +138,7 @@ struct Look {
 fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
-            (task.slot, task.place(), task.desired > TaskState::Complete, Reverse(task.status_at))
+            (task.slot, task.place(), task.desired() > TaskState::Complete, Reverse(task.status_at))
         };
         natural::compare(&a.service_name, &b.service_name).then_with(|| order(a).cmp(&order(b)))
     });
@@ -159,20 +156,21 @@ fn row(task: &Task, name: String, look: &Look) -> Row {
     let cut =
         |text: &str, max| if look.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
     // Why a task waits says what to do about it.
-    let is_waiting = task.state == TaskState::Pending;
-    let most = if task.state == TaskState::Rejected { SHORT_REASON } else { SHORT_ERROR };
+    let is_waiting = task.current() == TaskState::Pending;
+    let most = if task.current() == TaskState::Rejected { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
     let error = if is_waiting { error.to_owned() } else { cut(error, most) };
     let state = match task.status_at {
         // Nobody knows since when.
-        0 => task.state.word().to_owned(),
-        at => format!("{} {}", task.state.word(), human::age(look.now, at).to_lowercase()),
+        0 => task.current().word().to_owned(),
+        at => format!("{} {}", task.current().word(), human::age(look.now, at).to_lowercase()),
     };
     let command = match task.command.as_str() {
         "" => FORGOTTEN.to_owned(),
         command => quoted(&cut(command, SHORT_COMMAND)),
     };
-    let ports = task.container.iter().flat_map(|container| &container.ports);
+    let container = task.container.clone().and_then(|one| container_from(one).ok());
+    let ports = container.iter().flat_map(|container| &container.ports);
     let ports =
         ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
     let cells = vec![
@@ -180,11 +178,11 @@ fn row(task: &Task, name: String, look: &Look) -> Row {
         name,
         command,
         task.node_hostname.clone(),
-        task.desired.word().to_owned(),
+        task.desired().word().to_owned(),
         state,
         if error.is_empty() { error } else { quoted(&error) },
         ports.collect::<Vec<_>>().join(","),
-        task.container.as_ref().map_or_else(String::new, |container| container.id.clone()),
+        container.map_or_else(String::new, |container| container.id),
     ];
     Row { cells, labels: Labels::new(), mark: "" }
 }
@@ -205,14 +203,12 @@ mod tests {
             slot,
             node_id: "n".to_owned(),
             node_hostname: "host".to_owned(),
-            state,
-            desired,
+            state: state.number(),
+            desired_state: desired.number(),
             status_at: at * SEC,
             error: if state == TaskState::Failed { "e".repeat(40) } else { String::new() },
-            exit_code: None,
             command: "sleep 1".to_owned(),
-            is_outdated: false,
-            container: None,
+            ..Task::default()
         }
     }
 
@@ -289,8 +285,10 @@ mod tests {
     fn why_a_task_did_not_start_can_be_read() {
         let why = "exec: \"/srv/web\": no such file, or its interpreter is missing";
         let rejected = task("a", 1, TaskState::Rejected, TaskState::Shutdown, 10);
-        let long =
-            Task { error: "e".repeat(90), ..task("b", 2, rejected.state, rejected.desired, 10) };
+        let long = Task {
+            error: "e".repeat(90),
+            ..task("b", 2, rejected.current(), rejected.desired(), 10)
+        };
         let rejected = Task { error: format!("{NOT_STARTED}{why}"), ..rejected };
         let look = Look { now: SEC, no_trunc: false, indent: true };
         let rows = rows_of(vec![rejected, long], &look);

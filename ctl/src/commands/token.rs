@@ -1,13 +1,14 @@
 //! `coffer swarm join-token create`, `ls` and `revoke`: tokens beside the two standing ones.
 
+use coffer_proto::v1::Token;
+
 use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
-use crate::client::Client;
+use crate::client::{Client, Labels};
 use crate::commands::each;
-use crate::commands::swarm::{SwarmError, join_text};
+use crate::commands::swarm::{join_text, parse_role};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, shown};
-use crate::objects::{Labels, Token};
 use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[
@@ -30,17 +31,15 @@ pub(crate) async fn run(host: &Host, command: TokenCommand) -> Result<(), Failur
 
 async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     let CreateTokenArgs { role, ttl, uses, quiet } = args;
-    if !["worker", "manager"].contains(&role.as_str()) {
-        return Err(SwarmError::UnknownRole(role).into());
-    }
+    let role = parse_role(&role)?;
     let ttl_secs = (ttl > 0).then_some(ttl);
     let client = Client::connect(host).await?;
-    let made = client.create_token(&role, ttl_secs, uses.map(Into::into)).await?;
+    let made = client.create_token(role, ttl_secs, uses.map(Into::into)).await?;
     if quiet {
         return Ok(out::line(&made.token)?);
     }
-    out::line(join_text(&role, &made.token, &made.address))?;
-    Ok(out::line(lasting(&made.listed))?)
+    out::line(join_text(role, &made.token, &made.advertise_addr))?;
+    Ok(out::line(lasting(&made.listed.unwrap_or_default()))?)
 }
 
 /// What a new token is called, and what ends it.
@@ -78,7 +77,7 @@ fn row(token: Token, now_ns: i64) -> Row {
         Some(max) => format!("{}/{max}", token.uses),
     };
     let [expires, created] = times(&token, now_ns);
-    let (role, standing) = (token.role.to_owned(), token.standing.to_owned());
+    let (role, standing) = (token.role().word().to_owned(), token.standing().word().to_owned());
     let cells = vec![token.id, role, standing, uses, expires, created];
     Row { cells, labels: Labels::new(), mark: "" }
 }
@@ -100,10 +99,12 @@ async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use coffer_proto::v1::{NodeRole, TokenStanding};
+
     use super::*;
 
     fn token(ends_at: Option<i64>, uses_max: Option<u32>) -> Token {
-        let (role, standing) = ("manager", "good");
+        let (role, standing) = (NodeRole::Manager.into(), TokenStanding::Good.into());
         let (id, created_at, uses) = ("t".into(), 0, 1);
         Token { id, role, standing, created_at, ends_at, uses, uses_max }
     }

@@ -19,10 +19,9 @@ use coffer_core::secret::Class;
 
 use self::change::Sure;
 use crate::args::{CreateArgs, ListArgs, ValueCommand};
-use crate::client::Client;
+use crate::client::{Client, Traits};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::Traits;
 use crate::plaintext::Plaintext;
 use crate::{folder, out};
 

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::given::{ComposeError, Place};
 use super::{Around, labelled};
-use crate::objects::Labels;
+use crate::client::Labels;
 
 /// One secret or config that services of the stack may read.
 pub(crate) struct StackValue {

@@ -7,13 +7,12 @@ use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
 use coffer_pki::jwt::KeySet;
 
 use crate::args::trust::{AddIssuerArgs, IssuerCommand};
-use crate::client::{Client, Issuer, ListedIssuer};
+use crate::client::{Client, Issuer, Labels, ListedIssuer};
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::{out, plaintext};
 
 const COLUMNS: &[Column] = &[

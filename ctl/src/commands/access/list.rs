@@ -5,12 +5,11 @@ use serde_json::{Value, json};
 
 use super::words;
 use crate::args::{ListArgs, RightArgs};
-use crate::client::{Client, RightHolder, Subject};
+use crate::client::{Client, Labels, RightHolder, Subject};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::Shape;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::{clock, human, out};
 
 const SUBJECT_COLUMNS: &[Column] = &[

@@ -8,12 +8,11 @@ use coffer_core::time::lifetime;
 
 use super::{AccessError, effects, words};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};
-use crate::client::{AccessRequest, Client};
+use crate::client::{AccessRequest, Client, Labels};
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::{human, out};
 
 const COLUMNS: &[Column] = &[

@@ -11,13 +11,12 @@ use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
 };
 use crate::client::{
-    self, AccessToken, AddedLogin, Client, IdentityChange, NewLogin, NewWay, Subject,
+    self, AccessToken, AddedLogin, Client, IdentityChange, Labels, NewLogin, NewWay, Subject,
 };
 use crate::commands::login::{JWT_VARIABLE, POD_FOLDER};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, shown};
-use crate::objects::Labels;
 use crate::{clock, human, out};
 
 const TOKEN_COLUMNS: &[Column] = &[

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record;
-use crate::client::Client;
 use crate::client::audit::{Answer, AuditQuery, AuditRecord};
+use crate::client::{Client, Labels};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::Labels;
 use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[

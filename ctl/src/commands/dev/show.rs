@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
+use coffer_core::service::task::TaskState;
 use coffer_core::service::{GivenFile, Grant, ServiceSpec, TaskSpec};
+use coffer_proto::v1::{LogsChunk, Task};
 use tokio::time::{Instant, sleep};
 
 use crate::args::SwarmSettingsArgs;
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, Rotation, TaskExt as _, Traits};
 use crate::commands::dev::DevError;
 use crate::commands::logs::Look;
 use crate::commands::versioned::rotate;
 use crate::exit::Failure;
 use crate::limits::POLL_EVERY;
-use crate::objects::{LogLine, Rotation, Task, TaskState, Traits};
 use crate::plaintext::Plaintext;
 use crate::{chance, out};
 
@@ -68,7 +69,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let typed = format!("coffer service logs --tail 2 {SERVICE}");
     step("6. The same task, which was not restarted: it opened the file again.", &typed)?;
     let lines = output_until(client, &service_id, &SECOND_READ).await?;
-    let is_before = |line: &&LogLine| line.line != FIRST_READ.line.as_bytes();
+    let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
     let behind: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
     answer_lines(&behind)?;
     Ok(out::line("")?)
@@ -122,7 +123,7 @@ fn answer(text: &str) -> Result<(), Failure> {
     Ok(out::line(format_args!("   {text}"))?)
 }
 
-fn answer_lines(lines: &[LogLine]) -> Result<(), Failure> {
+fn answer_lines(lines: &[LogsChunk]) -> Result<(), Failure> {
     let look =
         Look { service: SERVICE.to_owned(), widest_slot: 1, with_ids: true, timestamps: false };
     lines.iter().try_for_each(|line| {
@@ -145,7 +146,7 @@ async fn output_until(
     client: &Client,
     service_id: &str,
     milestone: &Milestone,
-) -> Result<Vec<LogLine>, Failure> {
+) -> Result<Vec<LogsChunk>, Failure> {
     let started = Instant::now();
     loop {
         let lines = lines_of(client, service_id).await?;
@@ -153,11 +154,11 @@ async fn output_until(
             return Ok(lines);
         }
         let tasks = client.tasks(service_id).await?;
-        if let Some(failed) = tasks.iter().find(|task| task.state >= TaskState::Failed) {
+        if let Some(failed) = tasks.iter().find(|task| task.current() >= TaskState::Failed) {
             return Err(DevError::Task(describe(failed, &lines)).into());
         }
         if started.elapsed() > Duration::from_secs(milestone.secs_max) {
-            let state = tasks.first().map_or("not there", |task| task.state.word());
+            let state = tasks.first().map_or("not there", |task| task.current().word());
             let (state, secs) = (state.to_lowercase(), milestone.secs_max);
             return Err(DevError::NoOutput { missed: milestone.missed, secs, state }.into());
         }
@@ -165,7 +166,7 @@ async fn output_until(
     }
 }
 
-async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogLine>, CallError> {
+async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogsChunk>, CallError> {
     let mut logs = client.logs(service_id, false, None, 0).await?;
     let mut lines = Vec::new();
     while let Some(line) = logs.next().await? {
@@ -174,9 +175,9 @@ async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogLine>, Cal
     Ok(lines)
 }
 
-fn describe(task: &Task, lines: &[LogLine]) -> String {
+fn describe(task: &Task, lines: &[LogsChunk]) -> String {
     let error = match task.error.as_str() {
-        "" => format!("it is {}", task.state.word().to_lowercase()),
+        "" => format!("it is {}", task.current().word().to_lowercase()),
         error => error.to_owned(),
     };
     let said = lines.iter().map(|line| format!("\n{}", String::from_utf8_lossy(&line.line)));

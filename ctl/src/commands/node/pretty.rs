@@ -1,24 +1,27 @@
 //! `coffer node inspect --pretty`: a node as people read it, in Docker's words where it has them.
 
-use super::message;
+use coffer_proto::v1::Node;
+use coffer_service_spec::objects::node_message;
+
+use super::{capitalized, manager_status};
+use crate::client::Labels;
 use crate::human::{self, NS_PER_SEC};
-use crate::objects::{Labels, Node};
 use crate::out;
 
 const NANO_CPUS: u64 = 1_000_000_000;
 
 /// A line for each thing that is known.
 pub(super) fn text(node: &Node, now_ns: i64) -> String {
-    let Node { machine, .. } = node;
     let known = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
-    let cpus = known(machine.nano_cpus, (machine.nano_cpus / NANO_CPUS).to_string());
-    let memory = known(machine.memory_bytes, format!("{} MiB", machine.memory_bytes >> 20));
-    let [raft, leader] = match node.manager_status {
+    let cpus = known(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
+    let memory = known(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
+    let manager = manager_status(node);
+    let [raft, leader] = match manager.as_str() {
         "" => ["", ""],
         "Leader" => ["Reachable", "Yes"],
         other => [other, "No"],
     };
-    let confirmed = if node.is_confirmed { "Yes" } else { "No: see coffer node confirm --help" };
+    let confirmed = if !node.unconfirmed { "Yes" } else { "No: see coffer node confirm --help" };
     [
         lines("", &[("ID", &node.id)]),
         labels("Labels", &node.labels),
@@ -28,36 +31,32 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
                 ("Hostname", &node.hostname),
                 ("Confirmed", confirmed),
                 ("Joined at", &human::pretty_time(node.created_at)),
-                ("Role", node.role),
+                ("Role", node.role().word()),
             ],
         ),
         lines(
             "Status",
             &[
-                ("State", node.state),
-                ("Message", &message(node).unwrap_or_default()),
-                ("Availability", node.availability),
+                ("State", &capitalized(node.state().word())),
+                ("Message", &node_message(node).unwrap_or_default()),
+                ("Availability", &capitalized(node.availability().word())),
                 ("Address", &node.addr),
                 ("Certificate", &certificate(node.certificate_end, now_ns)),
             ],
         ),
         lines("Manager Status", &[("Raft Status", raft), ("Leader", leader)]),
-        lines(
-            "Platform",
-            &[("Operating System", &machine.os), ("Architecture", &machine.architecture)],
-        ),
+        lines("Platform", &[("Operating System", &node.os), ("Architecture", &node.architecture)]),
         lines("Resources", &[("CPUs", &cpus), ("Memory", &memory)]),
         lines("", &[("Engine Version", &node.engine_version), ("Runs", runs(node))]),
-        labels("Engine Labels", &machine.labels),
+        labels("Engine Labels", &node.engine_labels),
     ]
     .concat()
 }
 
-/// What its tasks can be. A manager says nothing of it to older ones.
+/// What its tasks can be. Unknown until the node has described itself.
 fn runs(node: &Node) -> &'static str {
-    let machine = &node.machine;
-    match (machine.is_engine, machine.runs_images) {
-        _ if machine.os.is_empty() => "",
+    match (node.is_engine, node.runs_images) {
+        _ if node.os.is_empty() => "",
         (true, _) => "images",
         (false, true) => "commands and images",
         (false, false) => "commands",
@@ -105,8 +104,9 @@ fn below(heading: &str, text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use coffer_proto::v1::{ManagerStatus, NodeRole, NodeState};
+
     use super::*;
-    use crate::objects::Machine;
 
     const SEC: i64 = NS_PER_SEC;
 
@@ -114,22 +114,13 @@ mod tests {
         Node {
             id: "i".to_owned(),
             hostname: "db-1".to_owned(),
-            role_obstacle: String::new(),
-            state: "Ready",
-            availability: "Active",
-            manager_status: "",
+            state: NodeState::Ready.into(),
             engine_version: "0.1.0".to_owned(),
-            is_self: false,
-            role: "worker",
             addr: "10.0.0.4".to_owned(),
             labels: Labels::from([("disk".to_owned(), "ssd".to_owned())]),
-            version_index: 1,
-            created_at: 0,
-            updated_at: 0,
             certificate_end: 86_400 * 90,
-            is_confirmed: false,
-            is_renewal_pending: false,
-            machine: Machine::default(),
+            unconfirmed: true,
+            ..Node::default()
         }
     }
 
@@ -153,17 +144,18 @@ mod tests {
 
     #[test]
     fn a_manager_is_shown_with_its_machine_and_its_place_in_raft() {
-        let machine = Machine {
+        let manager = Node {
+            role: NodeRole::Manager.into(),
+            manager: Some(ManagerStatus { leader: true, ..ManagerStatus::default() }),
             os: "linux".to_owned(),
             architecture: "x86_64".to_owned(),
             nano_cpus: 2 * NANO_CPUS,
             memory_bytes: 3 << 30,
-            labels: Labels::from([("rack".to_owned(), "a\n1".to_owned())]),
+            engine_labels: Labels::from([("rack".to_owned(), "a\n1".to_owned())]),
             engine_silent_since: SEC,
             runs_images: true,
-            ..Machine::default()
+            ..node()
         };
-        let manager = Node { role: "manager", manager_status: "Leader", machine, ..node() };
         let shown = text(&manager, 86_400 * 91 * SEC);
         for expected in [
             " Message:           the Docker Engine has not answered since 1970-01-01T00:00:01Z\n",

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use coffer_proto::v1::{Node, NodeState};
 use tokio::time::{Instant, sleep};
 
 use crate::client::{CallError, Client};
 use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::objects::Node;
 use crate::out;
 
 /// A node that is connected renews within a second; one that reconnects needs several.
@@ -39,9 +39,9 @@ pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> R
             continue;
         }
         let node = wait(&client, &id).await?;
-        if !node.is_renewal_pending {
+        if !node.renewal_pending {
             out::progress(format_args!("Node {reference} has a new certificate."))?;
-        } else if node.state == "Down" {
+        } else if node.state() == NodeState::Down {
             errors.push(RenewError::Down(reference.clone()));
         } else {
             errors.push(RenewError::Timeout(reference.clone()));
@@ -56,7 +56,7 @@ async fn wait(client: &Client, id: &str) -> Result<Node, CallError> {
     loop {
         sleep(POLL_INTERVAL).await;
         let node = client.inspect_node(id).await?;
-        if !node.is_renewal_pending || node.state == "Down" || Instant::now() >= deadline {
+        if !node.renewal_pending || node.state() == NodeState::Down || Instant::now() >= deadline {
             return Ok(node);
         }
     }

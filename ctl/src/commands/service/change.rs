@@ -8,6 +8,7 @@ use coffer_core::secret::Class;
 use coffer_core::service::{
     Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, name_for_unnamed,
 };
+use coffer_proto::v1;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
 use crate::client::{CallError, Client, Refusal};
@@ -17,7 +18,6 @@ use crate::environment::{self, name_of};
 use crate::exit::Failure;
 use crate::grant::{self, GrantRequest};
 use crate::host::Host;
-use crate::objects::Versioned;
 use crate::{chance, out};
 
 /// Creates a service, prints its ID, and waits until it runs unless told not to.
@@ -98,7 +98,7 @@ pub(crate) async fn grant_files(
         let mut files: Vec<_> = task.files_of(class).cloned().collect();
         for request in requests {
             let found = find(client, class, &request.source).await?;
-            files.push(request.grant(class, (&found.meta.id, &found.name))?);
+            files.push(request.grant(class, (&found.id, &found.name))?);
         }
         task.set_files(class, files);
     }
@@ -241,7 +241,7 @@ pub(crate) async fn grant_registry(
         Some(Registry(None)) => None,
         Some(Registry(Some(request))) => {
             let found = find(client, Class::Secret, &request.source).await?;
-            Some(Grant::of_registry(&found.meta.id, &found.name)?)
+            Some(Grant::of_registry(&found.id, &found.name)?)
         }
     };
     task.set_registry(registry);
@@ -249,7 +249,7 @@ pub(crate) async fn grant_registry(
 }
 
 /// The server also finds beginnings of IDs; a grant is for the exact name, without case.
-async fn find(client: &Client, class: Class, name: &str) -> Result<Versioned, Failure> {
+async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
         Ok(found) if found.name.eq_ignore_ascii_case(name) => Ok(found),
         Ok(_) | Err(CallError::Refused { refusal: Refusal::Absence, .. }) => {

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use coffer_core::id::ObjectId;
 use coffer_core::secret::Class;
 use coffer_core::service::{ACROSS_NODES, TaskSpec};
+use coffer_proto::v1;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
 use super::undo::{self, Done, Rotated};
 use super::{StackError, folder_of, of_label, of_stack, read_files, variable};
 use crate::args::{DeployArgs, Prune, Registry};
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Change, Client, Refusal, Rotation, Traits};
 use crate::commands::{converge, service};
 use crate::compose::{self, Around, STACK_LABEL, Source, Stack, StackService, StackValue};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::objects::{Change, Rotation, Traits, Versioned};
 use crate::out;
 use crate::plaintext::Plaintext;
 
@@ -153,7 +153,7 @@ async fn warn_of_nodes(client: &Client, services: &[StackService]) {
 struct Wanted {
     value: StackValue,
     plaintext: Option<Plaintext>,
-    found: Option<Versioned>,
+    found: Option<v1::Value>,
 }
 
 /// Reads all values, before anything is changed.
@@ -227,15 +227,15 @@ async fn settle(
             (_, Source::External) => {}
             (Some(found), _) => {
                 if let Some(plaintext) = plaintext {
-                    let (name, id) = (found.name.clone(), found.meta.id.clone());
+                    let (name, id) = (found.name.clone(), found.id.clone());
                     let current = undo::current(&found).unwrap_or_default();
                     again.push((name.clone(), plaintext));
                     before.push(Rotated { name, id, before: current, added: 0 });
                 }
                 if found.labels != labels {
-                    let seen = Some((labels.clone(), found.meta.version_index));
+                    let seen = Some((labels.clone(), found.version_index));
                     let change = Change { labels: seen, version_limit: None };
-                    client.update_secret(class, &found.meta.id, change).await?;
+                    client.update_secret(class, &found.id, change).await?;
                     done.push(Done::Labelled { class, before: Box::new(found), labels });
                 }
             }
@@ -371,7 +371,7 @@ async fn prune_values(
             // It may go back to what it was.
             let specs = std::iter::once(&service.spec).chain(service.previous.as_deref());
             let mut grants = specs.flat_map(|spec| &spec.task.grants);
-            grants.any(|grant| grant.object.as_str() == value.meta.id)
+            grants.any(|grant| grant.object.as_str() == value.id)
         });
         if let Some(reader) = reader {
             out::error_line(format_args!(
@@ -381,7 +381,7 @@ async fn prune_values(
             continue;
         }
         out::progress(format_args!("Removing {class} {}", value.name))?;
-        client.remove_secret(class, &value.meta.id).await?;
+        client.remove_secret(class, &value.id).await?;
     }
     Ok(())
 }

@@ -4,11 +4,11 @@
 //! have been at work meanwhile.
 
 use coffer_core::secret::Class;
+use coffer_proto::v1;
 use coffer_service_spec::Service;
 
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Change, Client, Labels, Refusal};
 use crate::exit::Failure;
-use crate::objects::{Change, Labels, Versioned};
 
 /// One change that the cluster confirmed.
 pub(super) enum Done {
@@ -19,7 +19,7 @@ pub(super) enum Done {
     },
     Labelled {
         class: Class,
-        before: Box<Versioned>,
+        before: Box<v1::Value>,
         labels: Labels,
     },
     /// Those of one request: they go back together, as they came.
@@ -51,7 +51,7 @@ enum UndoError {
 }
 
 /// The number of the version that tasks read.
-pub(super) fn current(value: &Versioned) -> Option<u32> {
+pub(super) fn current(value: &v1::Value) -> Option<u32> {
     let mut versions = value.versions.iter();
     versions.find(|one| one.labels.iter().any(|label| label == "current")).map(|one| one.number)
 }
@@ -110,13 +110,13 @@ impl Done {
         match self {
             Self::CreatedValue { class, id, .. } => Ok(client.remove_secret(*class, id).await?),
             Self::Labelled { class, before, labels } => {
-                let now = client.inspect_secret(*class, &before.meta.id).await?;
+                let now = client.inspect_secret(*class, &before.id).await?;
                 if now.labels != *labels {
                     return Err(UndoError::ChangedAgain);
                 }
-                let labels = Some((before.labels.clone(), now.meta.version_index));
+                let labels = Some((before.labels.clone(), now.version_index));
                 let change = Change { labels, version_limit: None };
-                Ok(client.update_secret(*class, &now.meta.id, change).await?)
+                Ok(client.update_secret(*class, &now.id, change).await?)
             }
             Self::Rotated(class, all) => rotate_back(client, *class, all).await,
             Self::CreatedService { id, .. } => Ok(client.remove_service(id).await?),

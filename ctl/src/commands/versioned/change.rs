@@ -10,11 +10,10 @@ use coffer_core::secret::Class;
 use super::wait::{self, Goal};
 use super::{VersionedError, confirm};
 use crate::args::ChangeArgs;
-use crate::client::{Client, RollbackStep};
+use crate::client::{Change, Client, Labels, RollbackStep};
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::{Change, Labels};
 use crate::out;
 
 /// Removes each object that can be removed.
@@ -103,7 +102,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         // Another change in between is refused by the version index that was seen here.
         let found = client.inspect_secret(class, &reference).await?;
         let labels = changed(class, found.labels, labels_add, &labels_rm)?;
-        Some((labels, found.meta.version_index))
+        Some((labels, found.version_index))
     };
     client.update_secret(class, &reference, Change { labels, version_limit }).await?;
     Ok(out::line(reference)?)

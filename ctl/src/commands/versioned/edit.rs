@@ -14,11 +14,10 @@ use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use super::rotate;
-use crate::client::Client;
+use crate::client::{Client, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
-use crate::objects::Rotation;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{chance, environment, out};
@@ -68,7 +67,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let stored = async {
         edited?;
         let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
-        store(host, class, (name.as_str(), NonZeroU64::new(found.meta.version_index)), value).await
+        store(host, class, (name.as_str(), NonZeroU64::new(found.version_index)), value).await
     };
     let number = stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str())))?;
     Ok(out::text(rotate::line(name.as_str(), number))?)

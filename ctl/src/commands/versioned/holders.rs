@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use coffer_proto::v1::{self, Canary, Holder, LaggingHolder, Version};
 use serde_json::{Value, json};
 
-use crate::objects::{Canary, Holder, LaggingHolder, Version, Versioned};
 use crate::{human, out};
 
 const LAGGING_SHOWN: usize = 20;
@@ -68,7 +68,7 @@ pub(super) fn in_a_cell(holders: &[Holder]) -> String {
 }
 
 /// The versions of an object, oldest first, as `inspect` has them.
-pub(super) fn json_versions(found: &Versioned) -> Vec<Value> {
+pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
     let version = |version: &Version| {
         let holders = sorted(&found.holders, version.number);
         let holders = holders.iter().map(|holder| {
@@ -89,7 +89,7 @@ pub(super) fn json_versions(found: &Versioned) -> Vec<Value> {
 }
 
 /// The same for people, under a heading.
-pub(super) fn pretty_versions(found: &Versioned) -> String {
+pub(super) fn pretty_versions(found: &v1::Value) -> String {
     let line = |version: &Version| {
         let labels = match version.labels.join(", ") {
             none if none.is_empty() => none,
@@ -102,34 +102,32 @@ pub(super) fn pretty_versions(found: &Versioned) -> String {
         format!(" - {}{labels}{held}\n", version.number)
     };
     let lines = found.versions.iter().map(line).collect::<String>();
-    let rollout = &found.rollout;
     let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {
         none if none.is_empty() => none,
         lines => format!("{heading}:\n - {lines}\n"),
     };
     [
         if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
-        section("Canary", rollout.canary.iter().map(canary_text).collect()),
-        section("Lagging", lagging_lines(&rollout.lagging)),
-        section("Blind spots", rollout.blind_spots.iter().map(|one| out::printable(one)).collect()),
+        section("Canary", found.canary.iter().map(canary_text).collect()),
+        section("Lagging", lagging_lines(&found.lagging)),
+        section("Blind spots", found.blind_spots.iter().map(|one| out::printable(one)).collect()),
     ]
     .concat()
 }
 
 /// Adds the canary, the holders that lag and the blind spots to an object, where there are any.
-pub(super) fn add_rollout(object: &mut Value, found: &Versioned) {
-    let rollout = &found.rollout;
-    if let Some(Canary { version, state, reason, ended_at }) = &rollout.canary {
+pub(super) fn add_rollout(object: &mut Value, found: &v1::Value) {
+    if let Some(Canary { version, state, reason, ended_at }) = &found.canary {
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
         object["Canary"] =
             json!({"Version": version, "State": state, "Reason": reason, "EndedAt": ended_at});
     }
-    if !rollout.lagging.is_empty() {
+    if !found.lagging.is_empty() {
         let fields = |one: &LaggingHolder| json!({"Version": one.version, "Holder": one.holder, "Reason": one.reason});
-        object["Lagging"] = rollout.lagging.iter().map(fields).collect();
+        object["Lagging"] = found.lagging.iter().map(fields).collect();
     }
-    if !rollout.blind_spots.is_empty() {
-        object["BlindSpots"] = json!(rollout.blind_spots);
+    if !found.blind_spots.is_empty() {
+        object["BlindSpots"] = json!(found.blind_spots);
     }
 }
 

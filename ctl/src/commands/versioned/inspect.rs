@@ -1,9 +1,9 @@
 //! `inspect`: Swarm's fields in Swarm's order, then the versions and whose tasks hold them. A config is
 //! shown with its value.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use coffer_core::secret::Class;
+use coffer_proto::v1;
+use coffer_service_spec::objects;
 use serde_json::{Value, json};
 
 use super::{VersionedError, holders};
@@ -12,7 +12,6 @@ use crate::commands::each;
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::Shape;
-use crate::objects::Versioned;
 use crate::{human, out};
 
 /// Shows each object that is there, then what was wrong with the others.
@@ -39,47 +38,28 @@ pub(super) async fn inspect(
     exit::all(errors)
 }
 
-fn json_object(class: Class, found: &Versioned) -> Value {
-    let mut spec = json!({"Name": found.name, "Labels": found.labels});
-    if !found.driver.is_empty() {
-        spec["Driver"] = json!({"Name": found.driver});
-    }
-    if !found.template_driver.is_empty() {
-        spec["Templating"] = json!({"Name": found.template_driver});
-    }
-    match (class, spec.as_object_mut()) {
-        (Class::Config, Some(fields)) if !found.data.is_empty() => {
-            fields.insert("Data".to_owned(), STANDARD.encode(&found.data).into());
-        }
-        (Class::Secret | Class::Config, _) => {}
-    }
-    let mut object = json!({
-        "ID": found.meta.id,
-        "Version": {"Index": found.meta.version_index},
-        "CreatedAt": human::rfc3339(found.meta.created_at),
-        "UpdatedAt": human::rfc3339(found.meta.updated_at),
-        "Spec": spec,
-        "Versions": holders::json_versions(found),
-    });
+fn json_object(class: Class, found: &v1::Value) -> Value {
+    let mut object = json!(objects::value(found, class == Class::Config));
+    object["Versions"] = holders::json_versions(found).into();
     holders::add_rollout(&mut object, found);
     object
 }
 
-fn pretty_text(class: Class, found: &Versioned) -> String {
+fn pretty_text(class: Class, found: &v1::Value) -> String {
     let label = |(key, value): (&String, &String)| {
         let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
         format!(" - {}\n", out::printable(&label))
     };
     let heading = if found.labels.is_empty() { "" } else { "Labels:\n" };
     let labels = found.labels.iter().map(label).fold(heading.to_owned(), |all, one| all + &one);
-    let (id, name) = (&found.meta.id, &found.name);
+    let (id, name) = (&found.id, &found.name);
     let driver = match found.driver.as_str() {
         "" => String::new(),
         driver => format!("Driver:            {driver}\n"),
     };
     let versions = holders::pretty_versions(found);
-    let created = human::pretty_time(found.meta.created_at);
-    let updated = human::pretty_time(found.meta.updated_at);
+    let created = human::pretty_time(found.created_at);
+    let updated = human::pretty_time(found.updated_at);
     match class {
         Class::Secret => format!(
             "ID:                {id}\nName:              {name}\n{labels}{driver}\
@@ -96,27 +76,25 @@ fn pretty_text(class: Class, found: &Versioned) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::objects::{Holder, Labels, Meta, Rollout, Version};
+    use coffer_proto::v1::{Holder, Version};
 
-    fn object(labels: &[(&str, &str)]) -> Versioned {
+    use super::*;
+    use crate::client::Labels;
+
+    fn object(labels: &[(&str, &str)]) -> v1::Value {
         let at = 1_795_206_672_518_797_996;
         let labels: Labels =
             labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let meta = Meta { id: "i".to_owned(), version_index: 11, created_at: at, updated_at: at };
-        let data = b"a = 1\n".to_vec();
-        let (name, template_driver) = ("n".to_owned(), String::new());
-        let (versions, holders) = (Vec::new(), Vec::new());
-        Versioned {
-            driver: String::new(),
-            meta,
-            name,
-            labels,
-            template_driver,
-            versions,
-            holders,
-            rollout: Rollout::default(),
+        let spec = Some(v1::ValueSpec { name: "n".to_owned(), labels, ..Default::default() });
+        let (id, data) = ("i".to_owned(), b"a = 1\n".to_vec());
+        v1::Value {
+            id,
+            version_index: 11,
+            created_at: at,
+            updated_at: at,
+            spec,
             data,
+            ..Default::default()
         }
     }
 
@@ -140,7 +118,8 @@ mod tests {
         assert_eq!(pretty(&[]), format!("{start}{end}"));
         let labels = "Labels:\n - a=b\n - c d [2J\n";
         assert_eq!(pretty(&[("a", "b"), ("c\nd\u{1b}[2J", "")]), format!("{start}{labels}{end}"));
-        let driven = Versioned { driver: "vault".to_owned(), ..object(&[]) };
+        let mut driven = object(&[]);
+        driven.spec.as_mut().unwrap().driver = "vault".to_owned();
         let driver = "Driver:            vault\n";
         assert_eq!(pretty_text(Class::Secret, &driven), format!("{start}{driver}{end}"));
     }
@@ -163,7 +142,7 @@ mod tests {
             number,
             created_at: 0,
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
-            size_bytes: 1,
+            size: 1,
         };
         let holder = |service: &str| Holder {
             version: 2,
@@ -171,7 +150,7 @@ mod tests {
             tasks: 3,
             ..Holder::default()
         };
-        let found = Versioned {
+        let found = v1::Value {
             versions: vec![version(1, &[]), version(2, &["blue", "current"])],
             holders: vec![holder("web"), holder("api")],
             ..object(&[])

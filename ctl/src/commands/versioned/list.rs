@@ -2,6 +2,7 @@
 //! columns: whose tasks hold which version.
 
 use coffer_core::secret::Class;
+use coffer_proto::v1;
 
 use super::holders;
 use crate::args::ListArgs;
@@ -9,7 +10,6 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::objects::Versioned;
 use crate::{clock, human, natural, out};
 
 const SECRET_COLUMNS: &[Column] = &[
@@ -43,7 +43,7 @@ pub(super) async fn list(
     Ok(out::text(listing(class, found, clock::now_ns()).render(&format)?)?)
 }
 
-fn listing(class: Class, found: Vec<Versioned>, now: i64) -> Listing {
+fn listing(class: Class, found: Vec<v1::Value>, now: i64) -> Listing {
     let columns = match class {
         Class::Secret => SECRET_COLUMNS,
         Class::Config => CONFIG_COLUMNS,
@@ -51,23 +51,25 @@ fn listing(class: Class, found: Vec<Versioned>, now: i64) -> Listing {
     Listing { columns, rows: found.into_iter().map(|found| row(class, found, now)).collect() }
 }
 
-fn row(class: Class, found: Versioned, now: i64) -> Row {
-    let driver = (class == Class::Secret).then_some(found.driver);
-    let times = [found.meta.created_at, found.meta.updated_at];
-    let mut cells = vec![found.meta.id, found.name];
+fn row(class: Class, found: v1::Value, now: i64) -> Row {
+    let spec = found.spec.unwrap_or_default();
+    let driver = (class == Class::Secret).then_some(spec.driver);
+    let times = [found.created_at, found.updated_at];
+    let mut cells = vec![found.id, spec.name];
     cells.extend(driver);
     cells.extend(times.map(|at| human::age(now, at)));
-    cells.push(labels_cell(&found.labels));
+    cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
         cells.push(holders::in_a_cell(&found.holders));
     }
-    Row { cells, labels: found.labels, mark: "" }
+    Row { cells, labels: spec.labels, mark: "" }
 }
 
 #[cfg(test)]
 mod tests {
+    use coffer_proto::v1::Holder;
+
     use super::*;
-    use crate::objects::{Holder, Labels, Meta};
 
     #[test]
     fn a_row_shows_ages_and_only_secrets_have_a_driver() {
@@ -85,27 +87,15 @@ mod tests {
             ),
         ] {
             let (id, updated_at) = ("i".to_owned(), at + 13_000_000_000);
-            let meta = Meta { id, version_index: 11, created_at: at, updated_at };
-            let (name, labels) = ("n".to_owned(), Labels::new());
+            let spec = Some(v1::ValueSpec { name: "n".to_owned(), ..Default::default() });
             let holders = vec![Holder {
                 version: 3,
                 service: "web".to_owned(),
                 tasks: 2,
                 ..Holder::default()
             }];
-            let (versions, data) = (Vec::new(), b"data".to_vec());
-            let template_driver = String::new();
-            let found = Versioned {
-                driver: String::new(),
-                meta,
-                name,
-                labels,
-                template_driver,
-                versions,
-                holders,
-                rollout: crate::objects::Rollout::default(),
-                data,
-            };
+            let found =
+                v1::Value { id, created_at: at, updated_at, spec, holders, ..Default::default() };
             let table = listing(class, vec![found], at + 16_000_000_000).render(&Format::Table);
             assert_eq!(table, Ok(expected.to_owned()), "{class}");
         }

@@ -9,10 +9,9 @@ use coffer_core::secret::Class;
 use super::wait::{self, Goal};
 use super::{VersionedError, generate, newline};
 use crate::args::RotateArgs;
-use crate::client::Client;
+use crate::client::{Client, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::objects::Rotation;
 use crate::out;
 use crate::plaintext::Plaintext;
 

@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 
 use coffer_core::secret::Class;
+use coffer_proto::v1::{Holder, Version};
 
 use super::holders;
 use crate::args::ListArgs;
-use crate::client::Client;
+use crate::client::{Client, Labels};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::objects::{Holder, Labels, Version};
 use crate::{clock, human, out};
 
 const COLUMNS: &[Column] = &[
@@ -34,11 +34,11 @@ pub(super) async fn list(
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
     out::text(listing(found.versions, &found.holders, clock::now_ns()).render(&format)?)?;
     // People disable an old password when they see no holder, so doubts go with every format.
-    for text in &found.rollout.blind_spots {
+    for text in &found.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
     if matches!(format, Format::Table) {
-        holders::lagging_lines(&found.rollout.lagging)
+        holders::lagging_lines(&found.lagging)
             .iter()
             .try_for_each(|line| out::line(format_args!("lagging: {line}")))?;
     }
@@ -61,7 +61,7 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
         version.labels.join(","),
         human::age(now, version.created_at),
         // Those who may neither read nor write a value are not told its length.
-        if version.size_bytes == 0 { "-".to_owned() } else { format!("{}B", version.size_bytes) },
+        if version.size == 0 { "-".to_owned() } else { format!("{}B", version.size) },
         services.join(","),
         holders().map(holders::total).fold(0, u64::saturating_add).to_string(),
         tasks.to_string(),
@@ -79,7 +79,7 @@ mod tests {
             number,
             created_at: i64::from(number) * 1_000_000_000,
             labels: labels.iter().map(|label| (*label).to_owned()).collect(),
-            size_bytes: 511_999,
+            size: 511_999,
         };
         let holder = |version, service: &str, tasks| Holder {
             version,

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use coffer_core::secret::Class;
+use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::holders;
 use crate::client::{CallError, Client, Refusal};
-use crate::objects::Versioned;
 use crate::out;
 
 const CHECK_FIRST: Duration = Duration::from_millis(20);
@@ -92,8 +92,8 @@ pub(super) async fn until(
     Ok(())
 }
 
-fn done_text(found: &Versioned, goal: Goal) -> String {
-    let version = found.rollout.current;
+fn done_text(found: &v1::Value, goal: Goal) -> String {
+    let version = found.current;
     let others = found.holders.iter().filter(|holder| holder.version != version);
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
@@ -109,12 +109,12 @@ fn done_text(found: &Versioned, goal: Goal) -> String {
     }
 }
 
-fn judge(class: Class, found: &Versioned, version: u32, goal: Goal) -> Result<Progress, WaitError> {
-    let (name, rollout) = (found.name.clone(), &found.rollout);
-    let current = rollout.current;
+fn judge(class: Class, found: &v1::Value, version: u32, goal: Goal) -> Result<Progress, WaitError> {
+    let name = found.name.clone();
+    let current = found.current;
     let version = if version == 0 { current } else { version };
     if current != version {
-        return match rollout.canary.as_ref().filter(|canary| canary.version == version) {
+        return match found.canary.as_ref().filter(|canary| canary.version == version) {
             Some(canary) if canary.state == "running" => {
                 let trying = found.holders.iter().filter(|holder| holder.version == version);
                 let trying: u64 = trying.map(holders::total).sum();
@@ -129,18 +129,18 @@ fn judge(class: Class, found: &Versioned, version: u32, goal: Goal) -> Result<Pr
             Some(_) | None => Err(WaitError::Replaced { name, version, current }),
         };
     }
-    let blind_spots = rollout.blind_spots.iter().map(|text| out::printable(text));
+    let blind_spots = found.blind_spots.iter().map(|text| out::printable(text));
     let lagging: Vec<_> =
-        holders::lagging_lines(&rollout.lagging).into_iter().chain(blind_spots).collect();
+        holders::lagging_lines(&found.lagging).into_iter().chain(blind_spots).collect();
     let Some(first) = lagging.first().filter(|_| goal.holders) else {
         return Ok(Progress::Done(done_text(found, goal)));
     };
-    let text = match rollout.lagging.len() {
+    let text = match found.lagging.len() {
         0 | 1 => format!("waiting: {first}"),
         count => format!("waiting for {count} holders; the first is {first}"),
     };
     let error = WaitError::Lagging { name, version, lagging };
-    if rollout.lagging.iter().any(|one| one.has_failed) {
+    if found.lagging.iter().any(|one| one.has_failed) {
         Err(error)
     } else {
         Ok(Progress::Waiting(text, error))
