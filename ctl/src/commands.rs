@@ -119,7 +119,7 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
             external_ca,
             settings,
             ..
-        } => swarm::init(host, advertise_addr, (autolock, volumes), &settings, external_ca).await,
+        } => swarm::init(host, advertise_addr, autolock, volumes, &settings, external_ca).await,
         SwarmCommand::Init { yes, .. } => swarm::force_new_cluster(host, yes).await,
         SwarmCommand::Join(args) => swarm::join(host, args).await,
         SwarmCommand::Leave { force } => swarm::leave(host, force).await,

@@ -131,7 +131,8 @@ impl Issuing {
         self,
         names: &[String],
         public: &PublicKey,
-        (cluster, root_key): (&str, &SigningKey<'_>),
+        cluster: &str,
+        root_key: &SigningKey<'_>,
     ) -> Result<Vec<u8>, IssueError> {
         let names = [SERVER_NAME.to_owned()].into_iter().chain(names.iter().cloned());
         let named = CertificateParams::new(names.collect::<Vec<_>>())?;

@@ -275,7 +275,7 @@ impl Rotation {
         let trusting = counted.iter().filter(|(_, node)| has_trust(node)).count();
         let signer = self.signer();
         let certified = counted.iter().filter(|(_, node)| node.issuer == signer).count();
-        let step = self.step(&counted, (trusting, certified), now_secs);
+        let step = self.step(&counted, trusting, certified, now_secs);
         let is_missing = |node: &Standing| match self.phase {
             Phase::Prepared => false,
             Phase::Trusting | Phase::Withdrawing => !has_trust(node),
@@ -291,7 +291,8 @@ impl Rotation {
     fn step<N: Clone + Ord>(
         &self,
         counted: &[(&N, &Standing)],
-        (trusting, certified): (usize, usize),
+        trusting: usize,
+        certified: usize,
         now_secs: u64,
     ) -> Step<N> {
         let all = counted.len();

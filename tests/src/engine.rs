@@ -209,7 +209,8 @@ impl Engine {
         let made = self.send(
             "POST",
             "/images/create?fromSrc=-&repo=box&tag=1",
-            ("application/x-tar", &bytes),
+            "application/x-tar",
+            &bytes,
         );
         assert!(made.as_ref().is_some_and(|made| made.status == 200), "{made:?}");
         Some("box:1")
@@ -217,10 +218,10 @@ impl Engine {
 
     /// Makes a call. `None` if there is no answer.
     pub fn call(&self, method: &str, path: &str, body: &str) -> Option<Answer> {
-        self.send(method, path, ("application/json", body.as_bytes()))
+        self.send(method, path, "application/json", body.as_bytes())
     }
 
-    fn send(&self, method: &str, path: &str, (kind, body): (&str, &[u8])) -> Option<Answer> {
+    fn send(&self, method: &str, path: &str, kind: &str, body: &[u8]) -> Option<Answer> {
         let mut stream = UnixStream::connect(self.socket()).ok()?;
         stream.set_read_timeout(Some(PATIENCE)).ok()?;
         let head = format!(

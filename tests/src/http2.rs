@@ -104,7 +104,8 @@ impl Windows {
 pub async fn pour(
     stream: impl AsyncRead + AsyncWrite,
     path: &str,
-    (calls, length): (usize, u32),
+    calls: usize,
+    length: u32,
     most: usize,
 ) -> usize {
     let (mut from, mut to) = split(stream);

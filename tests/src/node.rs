@@ -158,7 +158,7 @@ impl Node {
         let own = (binaries::cofferd(), Vec::new());
         let (program, environment) = self.program.as_ref().unwrap_or(&own);
         let listening = self.address().unwrap_or("127.0.0.1:0");
-        let mut command = self.cofferd_listening((program, role), listening, self.advertised());
+        let mut command = self.cofferd_listening(program, role, listening, self.advertised());
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         command
     }
@@ -166,17 +166,18 @@ impl Node {
     /// The same for a copy of it.
     pub fn cofferd_at(&self, program: &Path) -> Command {
         let listening = self.address().unwrap_or("127.0.0.1:0");
-        self.cofferd_listening((program, None), listening, self.advertised())
+        self.cofferd_listening(program, None, listening, self.advertised())
     }
 
     /// The same on a machine with another address, of which it tells others.
     pub fn cofferd_moved_to(&self, address: &str) -> Command {
-        self.cofferd_listening((&binaries::cofferd(), None), address, Some(address))
+        self.cofferd_listening(&binaries::cofferd(), None, address, Some(address))
     }
 
     fn cofferd_listening(
         &self,
-        (program, role): (&Path, Option<&str>),
+        program: &Path,
+        role: Option<&str>,
         listening: &str,
         advertised: Option<&str>,
     ) -> Command {

@@ -128,8 +128,8 @@ async fn serve(
             let (from_read, from_write) = stream.into_split();
             let (to_read, to_write) = other.into_split();
             tokio::select! {
-                () = pass(from_read, to_write, (from, to), rules.clone()) => {}
-                () = pass(to_read, from_write, (to, from), rules) => {}
+                () = pass(from_read, to_write, from, to, rules.clone()) => {}
+                () = pass(to_read, from_write, to, from, rules) => {}
             }
         });
     }
@@ -139,7 +139,8 @@ async fn serve(
 async fn pass(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     mut rules: watch::Receiver<Rules>,
 ) {
     let breaks = rules.borrow()[from][to].breaks;

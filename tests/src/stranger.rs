@@ -92,7 +92,7 @@ pub async fn attack(addr: SocketAddr) {
     }
     attacks.spawn_local(again(async move || {
         let stream = Stranger::new(2).shake(addr).await?;
-        Ok(pour(stream, ISSUE, (16, 16 << 20), usize::MAX).await)
+        Ok(pour(stream, ISSUE, 16, 16 << 20, usize::MAX).await)
     }));
     for path in ANSWERED {
         attacks.spawn_local(again(async move || ask(addr, path).await));

@@ -14,7 +14,8 @@ impl Client {
     /// The new request, and some who can approve it.
     pub(crate) async fn request_role(
         &self,
-        (role, names): (Role, &Names),
+        role: Role,
+        names: &Names,
         lasts_secs: u64,
         reason: String,
     ) -> Result<(AccessRequest, Vec<String>), CallError> {

@@ -184,7 +184,7 @@ mod tests {
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);
         let (root_key, manager) = (key().unwrap(), key().unwrap().public_key());
         let issuing = Issuing { now_secs: NOW_SECS, serial: chance::bytes() };
-        let leaf = issuing.server(&[], &manager, ("c", &root_key)).unwrap();
+        let leaf = issuing.server(&[], &manager, "c", &root_key).unwrap();
         (issuing.api_root("c", &root_key).unwrap(), leaf.into())
     }
 

@@ -70,7 +70,7 @@ impl Client {
     /// The same, at once and after each change.
     pub(crate) async fn watch_root(
         &self,
-    ) -> Result<Answers<v1::RootStatusResponse, RootStatusResponse>, CallError> {
+    ) -> Result<Answers<RootStatusResponse, RootStatusResponse>, CallError> {
         let stream = self.ask(self.roots().watch(v1::RootStatusRequest {})).await?;
         Ok(Answers::new(&self.host, stream, true, status))
     }

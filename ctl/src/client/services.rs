@@ -12,7 +12,7 @@ use crate::chance;
 use crate::client::VolumeStatus;
 
 /// What tasks wrote, line by line.
-pub(crate) type LogLines = Answers<v1::LogsChunk, LogsChunk>;
+pub(crate) type LogLines = Answers<LogsChunk, LogsChunk>;
 
 fn service(answer: v1::Service) -> Result<Service, CallError> {
     Service::try_from(answer).map_err(|error| not_understood(error.to_string()))

@@ -17,7 +17,7 @@ const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
 /// Events, and how far back they go.
 pub(crate) struct Events {
-    pub(crate) stream: Answers<v1::Event, Event>,
+    pub(crate) stream: Answers<Event, Event>,
     /// Events up to this moment may be missing: nanoseconds since 1970.
     pub(crate) forgotten_until: i64,
 }

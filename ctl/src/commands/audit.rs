@@ -51,7 +51,8 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         host,
         query(&args, logs, node)?,
         &format,
-        (args.cursor_file.as_deref(), None),
+        args.cursor_file.as_deref(),
+        None,
     ))
     .await
 }
@@ -82,7 +83,7 @@ async fn reads(
     if records || args.lines.is_some() || args.follow || args.cursor_file.is_some() {
         let format = LineFormat::parse(args.format.as_deref())?;
         let limit = args.lines.filter(|_| !args.follow);
-        return out::while_read(show(host, query, &format, (args.cursor_file.as_deref(), limit)))
+        return out::while_read(show(host, query, &format, args.cursor_file.as_deref(), limit))
             .await;
     }
     readers::summarize(host, query, args.format.as_deref()).await
@@ -119,7 +120,8 @@ async fn show(
     host: &Host,
     query: AuditQuery,
     format: &LineFormat,
-    (cursor_file, warn_at): (Option<&Path>, Option<u32>),
+    cursor_file: Option<&Path>,
+    warn_at: Option<u32>,
 ) -> Result<(), Failure> {
     // From a known beginning, -n ends a follower, too.
     let is_endless =

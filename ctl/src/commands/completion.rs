@@ -63,12 +63,14 @@ async fn names(host: &Host, kind: Kind) -> Result<Vec<String>, Failure> {
     let client = Client::connect(host).await?;
     let values = async |class| {
         let found = client.list_secrets(class, Vec::new()).await?;
-        Ok(found.into_iter().map(|value| value.name).collect())
+        Ok(found.into_iter().map(|value| value.spec.unwrap_or_default().name).collect())
     };
     match kind {
         Kind::Secret => values(Class::Secret).await,
         Kind::Config => values(Class::Config).await,
-        Kind::Node => Ok(client.nodes().await?.into_iter().map(|node| node.hostname).collect()),
+        Kind::Node => {
+            Ok(client.nodes().await?.nodes.into_iter().map(|node| node.hostname).collect())
+        }
         Kind::Service | Kind::Volume => {
             let mut services = client.list_services().await?;
             services.retain(|service| service.spec.is_volume() == (kind == Kind::Volume));

@@ -191,14 +191,14 @@ mod tests {
             slot,
             node_id: String::new(),
             node_hostname: String::new(),
-            state,
-            desired: TaskState::Running,
+            state: state.number(),
+            desired_state: TaskState::Running.number(),
             status_at: 0,
             error: error.to_owned(),
             exit_code: None,
             command: String::new(),
             is_outdated: false,
-            container: None,
+            ..Task::default()
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     let mut names = args.names;
     if names.is_empty() {
         let listed = client.list_secrets(Class::Secret, args.filters).await?;
-        names = listed.into_iter().map(|secret| secret.name).collect();
+        names = listed.into_iter().map(|secret| secret.spec.unwrap_or_default().name).collect();
     }
     if names.is_empty() {
         return Err(ExportError::Nothing.into());

@@ -114,7 +114,7 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
             changed = changes.changed() => {
                 let (service, tasks) = changed?;
                 if let Some(code) = code(&tasks, is_stopped)? {
-                    last_lines(client, id, &mut lines, (said, is_stopped)).await?;
+                    last_lines(client, id, &mut lines, said, is_stopped).await?;
                     return Ok(code);
                 }
                 if tasks.is_empty() {
@@ -161,7 +161,8 @@ async fn last_lines(
     client: &Client,
     id: &str,
     lines: &mut LogLines,
-    (mut said, is_stopped): (usize, bool),
+    mut said: usize,
+    is_stopped: bool,
 ) -> Result<(), Failure> {
     let mut all = client.logs(id, false, None, 0).await?;
     let mut count = 0;
@@ -189,20 +190,20 @@ mod tests {
 
     #[test]
     fn the_end_of_the_command_is_this_programs() {
-        let task = |state, exit_code, error: &str| Task {
+        let task = |state: TaskState, exit_code, error: &str| Task {
             id: "t".to_owned(),
             service_name: "run".to_owned(),
             slot: 1,
             node_id: String::new(),
             node_hostname: String::new(),
-            state,
-            desired: TaskState::Running,
+            state: state.number(),
+            desired_state: TaskState::Running.number(),
             status_at: 0,
             error: error.to_owned(),
             exit_code,
             command: String::new(),
             is_outdated: false,
-            container: None,
+            ..Task::default()
         };
         let not_started = |why: &str, code| Err(RunError::NotStarted(why.to_owned(), code));
         for (tasks, is_stopped, expected) in [

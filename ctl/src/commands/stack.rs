@@ -155,7 +155,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
         }
         for class in [Class::Secret, Class::Config] {
             for value in client.list_secrets(class, of_label(stack)).await? {
-                out::progress(format_args!("Removing {class} {}", value.name))?;
+                out::progress(format_args!("Removing {class} {}", value.spec().name))?;
                 count += 1;
                 errors.extend(client.remove_secret(class, &value.id).await.err());
             }

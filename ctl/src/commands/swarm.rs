@@ -51,7 +51,8 @@ pub(crate) enum SwarmError {
 pub(crate) async fn init(
     host: &Host,
     advertise_addr: String,
-    (autolock, volumes): (bool, bool),
+    autolock: bool,
+    volumes: bool,
     settings: &SwarmSettingsArgs,
     external: Vec<ExternalCa>,
 ) -> Result<(), Failure> {

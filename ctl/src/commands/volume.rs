@@ -17,7 +17,7 @@ use crate::commands::service;
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{grant, natural, objects, out};
+use crate::{grant, natural, out};
 
 const COLUMNS: &[Column] = &[
     shown("Name", "NAME"),
@@ -212,7 +212,11 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
         });
         let versions = versions.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ");
         let cells = [volume, &one.node_hostname, &one.kind, &one.name, &versions, &one.on_rotation];
-        Row { cells: cells.map(str::to_owned).into(), labels: objects::Labels::new(), mark: "" }
+        Row {
+            cells: cells.map(str::to_owned).into(),
+            labels: crate::client::Labels::new(),
+            mark: "",
+        }
     };
     consumers.into_iter().map(row).collect()
 }

@@ -167,8 +167,8 @@ impl Tree {
         let (top, set) = (subtree.top, subtree.set);
         let mut changed = Vec::new();
         let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
-        self.fill(top, (id, Place::Top), all(), &mut changed);
-        self.fill(set.directory, (id, Place::Set { digest: set.digest }), all(), &mut changed);
+        self.fill(top, id, Place::Top, all(), &mut changed);
+        self.fill(set.directory, id, Place::Set { digest: set.digest }, all(), &mut changed);
         changed
     }
 
@@ -177,7 +177,8 @@ impl Tree {
     fn fill(
         &mut self,
         directory: Ino,
-        (id, place): (SubtreeId, Place),
+        id: SubtreeId,
+        place: Place,
         files: Vec<(&str, &File)>,
         changed: &mut Vec<Ino>,
     ) {
@@ -195,7 +196,7 @@ impl Tree {
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
                     let fresh = || self.claim(Domain::Subdirectory, &parts, |_| false);
                     let ino = known.map_or_else(fresh, |entry| entry.ino);
-                    self.fill(ino, (id, place), files, changed);
+                    self.fill(ino, id, place, files, changed);
                     (ino, true)
                 }
             };

@@ -39,7 +39,8 @@ impl Shell {
 
     async fn run<T, F>(
         self,
-        (name, target): (&'static str, &str),
+        name: &'static str,
+        target: &str,
         work: impl FnOnce(Arc<Daemon>) -> F,
     ) -> Outcome<T>
     where
@@ -56,7 +57,7 @@ impl Shell {
 
     /// Runs `swarm init`, and creates the clients' registers.
     pub async fn init(self, autolock: bool) -> Outcome {
-        self.run(("init", ""), async move |daemon| {
+        self.run("init", "", async move |daemon| {
             let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
             founded.await.map_err(chain)?.unlock_key.iter().for_each(write_down);
             clients::create(&*daemon.manager().map_err(chain)?).await
@@ -73,7 +74,7 @@ impl Shell {
             Role::Worker => ("join-worker", tokens.worker),
         };
         let remote = stage().addr(manager).to_string();
-        self.run((name, ""), async move |daemon| {
+        self.run(name, "", async move |daemon| {
             let joined = daemon.join(remote, token, Availability::Active, Addresses::default());
             let (_, is_done) = joined.await.map_err(chain)?;
             if is_done { Ok(()) } else { Err("the join continues in the background".to_owned()) }
@@ -84,7 +85,7 @@ impl Shell {
     /// Runs `node promote` or `node demote`.
     pub async fn set_role(self, id: NodeId, role: Role) -> Outcome {
         let name = if role == Role::Manager { "promote" } else { "demote" };
-        self.run((name, &label(id)), async move |daemon| {
+        self.run(name, &label(id), async move |daemon| {
             let change = NodeChange { role: Some(role), ..NodeChange::default() };
             let changed = daemon.update_node(RequestContext::default(), id.as_str(), change).await;
             changed.map(drop).map_err(chain)
@@ -94,7 +95,7 @@ impl Shell {
 
     /// Runs `node rm --force`.
     pub async fn remove(self, id: NodeId) -> Outcome {
-        self.run(("remove", &label(id)), async move |daemon| {
+        self.run("remove", &label(id), async move |daemon| {
             let removed = daemon.remove_node(RequestContext::default(), id.as_str(), true).await;
             removed.map(drop).map_err(chain)
         })
@@ -104,7 +105,7 @@ impl Shell {
     /// Runs `swarm leave`.
     pub async fn leave(self, is_forced: bool) -> Outcome {
         let name = if is_forced { "leave-force" } else { "leave" };
-        self.run((name, ""), async move |daemon| {
+        self.run(name, "", async move |daemon| {
             daemon.leave(is_forced, true).await.map(drop).map_err(chain)
         })
         .await
@@ -112,7 +113,7 @@ impl Shell {
 
     /// Runs `node renew`.
     pub async fn renew(self, id: NodeId) -> Outcome {
-        self.run(("renew", &label(id)), async move |daemon| {
+        self.run("renew", &label(id), async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             let requested = manager.request_renewal(RequestContext::default(), id.as_str()).await;
             requested.map(drop).map_err(chain)
@@ -122,7 +123,7 @@ impl Shell {
 
     /// Runs `node reenroll`.
     pub async fn reenroll(self, id: NodeId) -> Outcome {
-        self.run(("reenroll", &label(id)), async move |daemon| {
+        self.run("reenroll", &label(id), async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             let allowed = manager.reenroll(RequestContext::default(), id.as_str(), 86_400).await;
             allowed.map(drop).map_err(chain)
@@ -133,7 +134,7 @@ impl Shell {
     /// Runs `swarm ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
         let wanted = RootWanted { is_for_all: once_in(4), ..RootWanted::default() };
-        self.run(("rotate-root", ""), async move |daemon| {
+        self.run("rotate-root", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.rotate_root(RequestContext::default(), &wanted).await.map(drop).map_err(chain)
         })
@@ -142,7 +143,7 @@ impl Shell {
 
     /// Asks for a new data key.
     pub async fn rotate_data_key(self) -> Outcome {
-        self.run(("rotate-data-key", ""), async move |daemon| {
+        self.run("rotate-data-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.rotate_keys(RequestContext::default()).await.map_err(chain)
         })
@@ -152,7 +153,7 @@ impl Shell {
     /// Runs `swarm update --autolock`.
     pub async fn set_autolock(self, is_on: bool) -> Outcome {
         let name = if is_on { "autolock-on" } else { "autolock-off" };
-        let pending = self.run((name, ""), async move |daemon| {
+        let pending = self.run(name, "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.set_autolock(RequestContext::default(), is_on).await.map_err(chain)
         });
@@ -164,7 +165,7 @@ impl Shell {
 
     /// Runs `swarm unlock-key --rotate`.
     pub async fn rotate_unlock_key(self) -> Outcome {
-        let pending = self.run(("rotate-unlock-key", ""), async move |daemon| {
+        let pending = self.run("rotate-unlock-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.rotate_unlock_key(RequestContext::default()).await.map_err(chain)
         });
@@ -175,7 +176,7 @@ impl Shell {
     async fn activate(self, pending: Locked) -> Outcome {
         write_down(&pending);
         let version = pending.version;
-        self.run(("activate-unlock-key", ""), async move |daemon| {
+        self.run("activate-unlock-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.activate_unlock_key(RequestContext::default(), version).await.map_err(chain)
         })

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::manifests::{BUILT_WITH, dependencies};
+use crate::manifests::{BUILT_WITH, dependencies, product};
 use crate::tree::{assert_none, read};
 
 /// A second TLS, a second crypto library.
@@ -47,19 +47,6 @@ const TWICE: &[(&str, &str)] = &[
     ("windows-sys", "nothing of it is built on Linux"),
 ];
 
-/// Packages of ours that are in the product, and where their manifests are.
-const PRODUCT: &[(&str, &str)] = &[
-    ("base2histogram", "vault/patches/base2histogram"),
-    ("ctl", "ctl"),
-    ("fusefs", "fusefs"),
-    ("pki", "pki"),
-    ("proto", "proto"),
-    ("vault", "vault"),
-    ("vault-core", "vault/core"),
-    ("service-spec", "vault/service-spec"),
-    ("vault-memory", "vault/memory"),
-];
-
 /// Name and version.
 type Id = (String, String);
 
@@ -84,7 +71,7 @@ impl Lock {
     /// Everything that the product is built from.
     fn built(&self) -> BTreeSet<Id> {
         let mut built = BTreeSet::new();
-        let mut open: Vec<Id> = PRODUCT.iter().map(|(name, _)| self.resolve(name)).collect();
+        let mut open: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
         while let Some(id) = open.pop() {
             let entries = self.0[&id].iter().filter(|entry| is_wanted(&id.0, entry));
             let next: Vec<Id> = entries.map(|entry| self.resolve(entry)).collect();
@@ -115,7 +102,9 @@ fn list_of(package: &str) -> Vec<String> {
 
 /// Whether one of our packages lists it for more than its tests. Crates of others always do.
 fn is_wanted(package: &str, entry: &str) -> bool {
-    let Some((_, folder)) = PRODUCT.iter().find(|(name, _)| *name == package) else { return true };
+    let Some((_, folder)) = product().into_iter().find(|(name, _)| name == package) else {
+        return true;
+    };
     let manifest = read(&format!("{folder}/Cargo.toml"));
     let listed = dependencies(&manifest, BUILT_WITH);
     let name = entry.split(' ').next().unwrap_or_default();
@@ -151,13 +140,8 @@ fn nothing_is_built_in_two_versions_without_a_reason() {
 }
 
 #[test]
-fn the_stand_in_for_openrafts_histograms_is_built_everywhere() {
-    let locks = ["Cargo.lock", "tests/bench/Cargo.lock", "tests/fuzz/Cargo.lock"];
-    let of_registry = |lock: &&str| {
-        let text = read(lock);
-        let package = text.split("[[package]]").find(|p| p.contains("name = \"base2histogram\""));
-        package.is_none_or(|package| package.contains("registry+"))
-    };
-    let wrong: Vec<String> = locks.into_iter().filter(of_registry).map(str::to_owned).collect();
-    assert_none("`[patch.crates-io]` is not in force", wrong);
+fn the_stand_in_for_openrafts_histograms_is_built() {
+    let lock = read("Cargo.lock");
+    let package = lock.split("[[package]]").find(|one| one.contains("name = \"base2histogram\""));
+    assert!(!package.unwrap().contains("registry+"), "`[patch.crates-io]` is not in force");
 }

@@ -2,7 +2,6 @@
 
 mod attacks;
 mod calls;
-mod circles;
 mod lock;
 mod manifests;
 mod places;

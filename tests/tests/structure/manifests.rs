@@ -2,39 +2,17 @@
 
 use crate::tree::{assert_none, read};
 
-/// Which packages of ours each one may depend on: only those below it.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("proto", &[]),
-    ("proto/generator", &[]),
-    ("pki", &[]),
-    ("vault/core", &["pki"]),
-    ("vault/patches/base2histogram", &[]),
-    ("vault/memory", &[]),
-    ("fusefs", &["vault-core", "vault-memory"]),
-    ("vault/service-spec", &["proto", "vault-core"]),
-    ("vault/compat/docker", &["proto", "pki", "vault-core", "service-spec"]),
-    (
-        "vault",
-        &["proto", "pki", "docker-api", "service-spec", "vault-core", "vault-memory", "fusefs"],
-    ),
-    ("ctl", &["proto", "pki", "service-spec", "vault-core", "vault-memory"]),
-    ("tests", &["proto", "pki", "vault-core", "vault-memory", "fusefs", "vault", "ctl", "fate"]),
-    ("tests/fate", &[]),
-];
-
-/// Our packages, by the names that they are imported by.
-const OURS: &[&str] = &[
-    "proto",
-    "pki",
-    "docker-api",
-    "service-spec",
-    "vault-core",
-    "vault-memory",
-    "fusefs",
-    "vault",
-    "ctl",
-    "tests",
-    "fate",
+/// The layers of ARCHITECTURE.md, from the bottom. A package imports only from those before its own.
+const LAYERS: &[&[&str]] = &[
+    &["pki", "proto", "vault/memory", "vault/patches/base2histogram"],
+    &["vault/core"],
+    &["fusefs", "vault/http", "vault/os", "vault/service-spec"],
+    &["ctl", "vault/compat/docker", "vault/runner", "vault/storage", "vault/tls"],
+    &["vault/audit"],
+    &["vault/raft"],
+    &["vault/manager"],
+    &["vault/agent"],
+    &["vault"],
 ];
 
 /// The two packages that do no I/O, read no clock and draw no randomness.
@@ -43,10 +21,13 @@ const PURE: &[&str] = &["pki", "vault/core"];
 /// What a pure package may be built or tested with. Each is computation alone, or is handed its time and
 /// randomness; whatever is added here has to be, too.
 const PURE_CRATES: &[&str] = &[
+    "base64",
     "chacha20",
     "chacha20poly1305",
+    "coffer-pki",
+    "data-encoding",
     "imbl",
-    "pki",
+    "percent-encoding",
     "proptest",
     "rcgen",
     "ring",
@@ -54,6 +35,7 @@ const PURE_CRATES: &[&str] = &[
     "static_assertions",
     "subtle",
     "thiserror",
+    "time",
     "x509-parser",
     "zeroize",
 ];
@@ -93,28 +75,43 @@ pub(crate) fn dependencies(manifest: &str, sections: &[&str]) -> Vec<String> {
     names
 }
 
-#[test]
-fn packages_import_only_from_below() {
-    let mut wrong = Vec::new();
-    for (package, allowed) in MAY_IMPORT {
-        let manifest = read(&format!("{package}/Cargo.toml"));
-        for name in dependencies(&manifest, ALL) {
-            let is_ours = OURS.contains(&name.as_str());
-            let is_fine = !is_ours || allowed.contains(&name.as_str());
-            wrong.extend((!is_fine).then(|| format!("{package} must not import {name}")));
-        }
-    }
-    assert_none("walls", wrong);
+/// Returns the folders of all packages.
+fn members() -> Vec<String> {
+    let manifest = read("Cargo.toml");
+    let (_, list) = manifest.split_once("\nmembers = [").unwrap();
+    list.split(']').next().unwrap().split('"').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// Returns the names and folders of the packages that are in the product.
+pub(crate) fn product() -> Vec<(String, String)> {
+    let named = |folder: String| {
+        let manifest = read(&format!("{folder}/Cargo.toml"));
+        let (_, name) = manifest.split_once("\nname = \"").unwrap();
+        (name.split('"').next().unwrap().to_owned(), folder)
+    };
+    let is_tool = |folder: &String| folder.starts_with("tests") || folder == "proto/generator";
+    members().into_iter().filter(|folder| !is_tool(folder)).map(named).collect()
 }
 
 #[test]
-fn every_package_stands_in_the_picture() {
-    let manifest = read("Cargo.toml");
-    let members = manifest.lines().find_map(|line| line.strip_prefix("members = ")).unwrap();
-    let members: Vec<String> = serde_json::from_str(members).expect("a list in one line");
-    let known: Vec<&str> = MAY_IMPORT.iter().map(|(package, _)| *package).collect();
-    let unknown = members.into_iter().filter(|member| !known.contains(&member.as_str()));
-    assert_none("packages without a level", unknown.collect());
+fn packages_import_only_from_lower_layers() {
+    let layer = |folder: &str| {
+        let found = LAYERS.iter().position(|layer| layer.contains(&folder));
+        found.unwrap_or_else(|| panic!("{folder} is in no layer"))
+    };
+    let (product, mut wrong) = (product(), Vec::new());
+    for (package, folder) in &product {
+        for name in dependencies(&read(&format!("{folder}/Cargo.toml")), BUILT_WITH) {
+            let other = product.iter().find(|(other, _)| *other == name);
+            let is_fine = match other {
+                Some((_, other)) => layer(other) < layer(folder),
+                None if name == "openraft" => package == "coffer-raft",
+                None => !name.starts_with("coffer-"),
+            };
+            wrong.extend((!is_fine).then(|| format!("{package} must not import {name}")));
+        }
+    }
+    assert_none("layers", wrong);
 }
 
 #[test]
@@ -135,7 +132,7 @@ fn pure_packages_can_do_no_input_or_output() {
 #[test]
 fn dependencies_are_chosen_in_the_root_manifest_alone() {
     let mut wrong = Vec::new();
-    for (package, _) in MAY_IMPORT {
+    for package in members() {
         let manifest = read(&format!("{package}/Cargo.toml"));
         for name in dependencies(&manifest, ALL) {
             let is_shared = manifest.contains(&format!("\n{name}.workspace = true"))

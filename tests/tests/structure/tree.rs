@@ -67,10 +67,9 @@ pub(crate) fn rust_files() -> Vec<File> {
     files().into_iter().filter(|file| file.path.ends_with(".rs")).collect()
 }
 
-/// All files of text, but for what cargo and git keep. `.ci/figures` has them read from another tree.
+/// All files of text, but for what cargo and git keep.
 pub(crate) fn files() -> Vec<File> {
-    let root =
-        std::env::var_os("COFFER_TREE").map_or_else(|| source_tree().to_owned(), PathBuf::from);
+    let root = source_tree();
     let mut files = Vec::new();
     let mut open = vec![PathBuf::new()];
     while let Some(folder) = open.pop() {
@@ -91,15 +90,6 @@ fn is_source(folder: &Path) -> bool {
     // Nobody writes what is generated.
     let is_built = folder.iter().any(|name| name == "target" || name == "generated");
     !is_built && folder.iter().next().is_none_or(|top| top != ".git")
-}
-
-/// Whether a word stands in a line by itself, not as a part of another one.
-pub(crate) fn has_word(line: &str, word: &str) -> bool {
-    let is_inner = |letter: char| letter.is_alphanumeric() || letter == '_';
-    line.match_indices(word).any(|(at, _)| {
-        let (before, behind) = (&line[..at], &line[at + word.len()..]);
-        !before.ends_with(is_inner) && !behind.starts_with(is_inner)
-    })
 }
 
 /// Reports all findings of a rule at once.

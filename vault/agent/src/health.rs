@@ -48,7 +48,7 @@ pub(super) fn watch(
     let first = if is_healthy { Condition::Healthy } else { Condition::Starting };
     let (condition, watched) = watch::channel(first);
     if let Some(health) = health {
-        tokio::spawn(ask(health, (prober, engine), was_healthy, condition));
+        tokio::spawn(ask(health, prober, engine, was_healthy, condition));
     }
     watched
 }
@@ -56,7 +56,8 @@ pub(super) fn watch(
 /// Ends with the task, with the one who listens, or with a verdict.
 async fn ask(
     health: Health,
-    (mut prober, engine): (Prober, Option<Engine>),
+    mut prober: Prober,
+    engine: Option<Engine>,
     was_healthy: bool,
     condition: watch::Sender<Condition>,
 ) {

@@ -152,7 +152,7 @@ impl Job {
         let mut running = match self.spec.image.as_ref().zip(container) {
             None => self.command(env, hostname, mounts, &delivered).await?,
             Some((image, (name, options))) => {
-                let container = self.contained((image, &options), name, env, hostname);
+                let container = self.contained(image, &options, name, env, hostname);
                 let made = self.container(&container, registry, mounts, &delivered).await?;
                 own_health = health::of_image(made.check());
                 // Its image may have taken an hour to come.
@@ -203,7 +203,8 @@ impl Job {
 
     fn contained(
         &self,
-        (image, options): (&Image, &ContainerOptions),
+        image: &Image,
+        options: &ContainerOptions,
         name: String,
         env: Vec<String>,
         hostname: Option<String>,

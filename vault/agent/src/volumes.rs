@@ -39,7 +39,7 @@ use tokio::time::{Instant, timeout_at};
 
 use ledger::Ledger;
 use observer::{Observer, Pending};
-use plugin::Serving;
+pub use plugin::Serving;
 pub use source::Source;
 use source::Volume;
 pub(super) use watch::watch;

@@ -285,7 +285,7 @@ impl<'a> Planner<'a> {
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
         let row = Row::of(&slot.tasks);
         let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &row));
-        attempt.is_some_and(|attempt| self.create(service, slot, (attempt, &row), own))
+        attempt.is_some_and(|attempt| self.create(service, slot, attempt, &row, own))
     }
 
     /// Which successor in a row comes now; none if it is not its time, or if there is none.
@@ -308,7 +308,8 @@ impl<'a> Planner<'a> {
         &mut self,
         service: &Service,
         slot: &Slot<'_>,
-        (attempt, row): (u32, &Row),
+        attempt: u32,
+        row: &Row,
         own: &mut Load,
     ) -> bool {
         if self.is_full() {
@@ -323,7 +324,7 @@ impl<'a> Planner<'a> {
             }
             None => {
                 let rejected = (row, &self.rejecting);
-                choose(&self.nodes, &service.spec, (own, &self.load), &self.taken, rejected)
+                choose(&self.nodes, &service.spec, own, &self.load, &self.taken, rejected)
             }
         };
         let Some(node) = node else { return false };

@@ -145,7 +145,7 @@ impl Remote {
             match accepted {
                 Some(Ok((stream, from, permit))) => {
                     let place = arriving.take(from.ip());
-                    tokio::spawn(Arc::clone(&door).answer((stream, from), place, permit));
+                    tokio::spawn(Arc::clone(&door).answer(stream, from, place, permit));
                 }
                 Some(Err(error)) => {
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -194,7 +194,8 @@ impl Door {
     /// One connection, until either side ends, or it may not stay any longer. `_open` is given back then.
     async fn answer(
         self: Arc<Self>,
-        (stream, from): (TcpStream, SocketAddr),
+        stream: TcpStream,
+        from: SocketAddr,
         mut place: ConnectionSlot,
         _open: OwnedSemaphorePermit,
     ) {
@@ -212,7 +213,7 @@ impl Door {
         };
         tokio::select! {
             // A client that reads nothing keeps no place by that.
-            _ = place.keep(carry(stream, (proof, key, from), unknown, &self.servers)) => {}
+            _ = place.keep(carry(stream, proof, key, from, unknown, &self.servers)) => {}
             () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
     }
@@ -244,7 +245,9 @@ fn unauthorized(why: &str) -> String {
 /// Behind TLS it is served as one of this machine is. `unknown` says why it is a stranger, if it is one.
 async fn carry(
     stream: TlsStream<TcpStream>,
-    (proof, key, from): (Proof, LimitKey, SocketAddr),
+    proof: Proof,
+    key: LimitKey,
+    from: SocketAddr,
     unknown: Option<String>,
     servers: &Servers,
 ) {

@@ -43,7 +43,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     let RequestArgs { lasts_ns, reason, quiet, role, names } = args;
     let lasts_secs = lasts_ns / human::NS_PER_SEC.unsigned_abs();
     let client = Client::connect(host).await?;
-    let (request, approvers) = client.request_role((role, &names), lasts_secs, reason).await?;
+    let (request, approvers) = client.request_role(role, &names, lasts_secs, reason).await?;
     if quiet {
         return Ok(out::line(request.id)?);
     }

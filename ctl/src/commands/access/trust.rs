@@ -111,7 +111,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         Some(role) if !role.has(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
         Some(_) | None => format!("coffer exec --secret VALUE={secret} -- ./your-command"),
     };
-    let job = job(&added, (&issuer.kind, &login), name.as_str(), &work);
+    let job = job(&added, &issuer.kind, &login, name.as_str(), &work);
     Ok(out::line(format_args!(
         "{name} logs in by: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
         issuer.url
@@ -119,7 +119,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
 }
 
 /// What to put into the job, as its service wants it.
-fn job(added: &AddedLogin, (kind, by): (&str, &JwtLogin), name: &str, work: &str) -> String {
+fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
     let environment = by.claim("environment").map(|name| format!("environment: {name}\n    "));

@@ -64,7 +64,7 @@ impl Target {
         let mut existing = BTreeSet::new();
         for class in classes {
             let listed = client.list_secrets(*class, Vec::new()).await?;
-            existing.extend(listed.iter().map(|one| (*class, Folded::of(&one.name))));
+            existing.extend(listed.iter().map(|one| (*class, Folded::of(&one.spec().name))));
         }
         Ok(Self {
             client,
@@ -93,7 +93,7 @@ impl Target {
         let Found { class, source, name, labels, value, note } = found;
         let name = format!("{}{name}", self.prefix);
         let (outcome, detail) = match value {
-            Ok(value) => self.store((class, &name, &source), value, labels).await,
+            Ok(value) => self.store(class, &name, &source, value, labels).await,
             Err(ReadError::Empty(_)) => (Outcome::Skipped, "it is empty".to_owned()),
             Err(error) => (Outcome::Failed, error.to_string()),
         };
@@ -119,7 +119,9 @@ impl Target {
 
     async fn store(
         &mut self,
-        (class, name, source): (Class, &str, &str),
+        class: Class,
+        name: &str,
+        source: &str,
         value: Plaintext,
         labels: Labels,
     ) -> (Outcome, String) {

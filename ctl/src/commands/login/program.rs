@@ -15,7 +15,7 @@ use crate::args::LoginArgs;
 use crate::client::{Entrance, LoginRequest};
 use crate::exit::Failure;
 use crate::human::os_error;
-use crate::{http, plaintext, tls};
+use crate::{plaintext, tls};
 
 /// What `id_tokens` calls it in a job of GitLab.
 pub(crate) const JWT_VARIABLE: &str = "COFFER_JWT";

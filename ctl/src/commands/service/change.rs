@@ -98,7 +98,7 @@ pub(crate) async fn grant_files(
         let mut files: Vec<_> = task.files_of(class).cloned().collect();
         for request in requests {
             let found = find(client, class, &request.source).await?;
-            files.push(request.grant(class, (&found.id, &found.name))?);
+            files.push(request.grant(class, (&found.id, &found.spec().name))?);
         }
         task.set_files(class, files);
     }
@@ -241,7 +241,7 @@ pub(crate) async fn grant_registry(
         Some(Registry(None)) => None,
         Some(Registry(Some(request))) => {
             let found = find(client, Class::Secret, &request.source).await?;
-            Some(Grant::of_registry(&found.id, &found.name)?)
+            Some(Grant::of_registry(&found.id, &found.spec().name)?)
         }
     };
     task.set_registry(registry);
@@ -251,7 +251,7 @@ pub(crate) async fn grant_registry(
 /// The server also finds beginnings of IDs; a grant is for the exact name, without case.
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
-        Ok(found) if found.name.eq_ignore_ascii_case(name) => Ok(found),
+        Ok(found) if found.spec().name.eq_ignore_ascii_case(name) => Ok(found),
         Ok(_) | Err(CallError::Refused { refusal: Refusal::Absence, .. }) => {
             Err(Failure::new(format_args!("{class} not found: {name}")))
         }

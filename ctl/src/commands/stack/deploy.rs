@@ -141,7 +141,7 @@ async fn warn_of_nodes(client: &Client, services: &[StackService]) {
     let mut seen = BTreeSet::new();
     let Some(shared) = networks.find(|one| !seen.insert(&one.network)) else { return };
     // Who may not see nodes sees none, and cannot know.
-    if !client.nodes().await.is_ok_and(|nodes| nodes.len() == 1) {
+    if !client.nodes().await.is_ok_and(|list| list.nodes.len() == 1) {
         out::error_line(format_args!(
             "network {} does not span nodes: its services find each other only where they run on the same node. If they must talk, {ACROSS_NODES}",
             shared.network
@@ -191,7 +191,7 @@ async fn look_up(
     for mut wanted in values {
         let StackValue { name, source, template_driver, .. } = &wanted.value;
         wanted.found = match client.inspect_secret(class, name).await {
-            Ok(one) if one.name.eq_ignore_ascii_case(name) => Some(one),
+            Ok(one) if one.spec().name.eq_ignore_ascii_case(name) => Some(one),
             Ok(_) | Err(CallError::Refused { refusal: Refusal::Absence, .. }) => None,
             Err(error) => return Err(error.into()),
         };
@@ -201,11 +201,13 @@ async fn look_up(
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
             }
             (None, _) | (_, Source::External) => {}
-            (Some(one), _) if one.labels.get(STACK_LABEL).is_none_or(|of| of != stack) => {
+            (Some(one), _) if one.spec().labels.get(STACK_LABEL).is_none_or(|of| of != stack) => {
                 let cure = "make it external in the file, or give it another name there";
                 return Err(StackError::Foreign(class.to_string(), name.clone(), cure).into());
             }
-            (Some(one), _) if one.driver == driver && one.template_driver == *template_driver => {}
+            (Some(one), _)
+                if one.spec().driver == driver
+                    && one.spec().template_driver == *template_driver => {}
             (Some(_), _) => return Err(StackError::OtherKind { class, name: name.clone() }.into()),
         }
         found.push(wanted);
@@ -227,12 +229,12 @@ async fn settle(
             (_, Source::External) => {}
             (Some(found), _) => {
                 if let Some(plaintext) = plaintext {
-                    let (name, id) = (found.name.clone(), found.id.clone());
+                    let (name, id) = (found.spec().name.clone(), found.id.clone());
                     let current = undo::current(&found).unwrap_or_default();
                     again.push((name.clone(), plaintext));
                     before.push(Rotated { name, id, before: current, added: 0 });
                 }
-                if found.labels != labels {
+                if found.spec().labels != labels {
                     let seen = Some((labels.clone(), found.version_index));
                     let change = Change { labels: seen, version_limit: None };
                     client.update_secret(class, &found.id, change).await?;
@@ -251,14 +253,15 @@ async fn settle(
             }
         }
     }
-    rotate(client, class, (again, before), done).await
+    rotate(client, class, again, before, done).await
 }
 
 /// Gives those values a version that are not the current ones. `before` says, in the same order, how each stood.
 async fn rotate(
     client: &Client,
     class: Class,
-    (values, before): (Vec<(String, Plaintext)>, Vec<Rotated>),
+    values: Vec<(String, Plaintext)>,
+    before: Vec<Rotated>,
     done: &mut Vec<Done>,
 ) -> Result<(), Failure> {
     let mut before = before.into_iter();
@@ -364,7 +367,7 @@ async fn prune_values(
 ) -> Result<(), Failure> {
     let services = client.list_services().await?;
     for value in client.list_secrets(class, of_label(stack)).await? {
-        if kept.contains(&value.name) {
+        if kept.contains(&value.spec().name) {
             continue;
         }
         let reader = services.iter().find(|service| {
@@ -376,11 +379,12 @@ async fn prune_values(
         if let Some(reader) = reader {
             out::error_line(format_args!(
                 "{class} {} stays: service {} reads it, or would after a rollback",
-                value.name, reader.spec.name
+                value.spec().name,
+                reader.spec.name
             ));
             continue;
         }
-        out::progress(format_args!("Removing {class} {}", value.name))?;
+        out::progress(format_args!("Removing {class} {}", value.spec().name))?;
         client.remove_secret(class, &value.id).await?;
     }
     Ok(())

@@ -93,7 +93,7 @@ impl Done {
         match self {
             Self::CreatedValue { class, name, .. } => format!("the new {class} {name}"),
             Self::Labelled { class, before, .. } => {
-                format!("the new labels of {class} {}", before.name)
+                format!("the new labels of {class} {}", before.spec().name)
             }
             Self::Rotated(class, all) => {
                 let one = |Rotated { name, before, added, .. }: &Rotated| {
@@ -111,10 +111,10 @@ impl Done {
             Self::CreatedValue { class, id, .. } => Ok(client.remove_secret(*class, id).await?),
             Self::Labelled { class, before, labels } => {
                 let now = client.inspect_secret(*class, &before.id).await?;
-                if now.labels != *labels {
+                if now.spec().labels != *labels {
                     return Err(UndoError::ChangedAgain);
                 }
-                let labels = Some((before.labels.clone(), now.version_index));
+                let labels = Some((before.spec().labels.clone(), now.version_index));
                 let change = Change { labels, version_limit: None };
                 Ok(client.update_secret(*class, &now.id, change).await?)
             }

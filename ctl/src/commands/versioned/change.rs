@@ -101,7 +101,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     } else {
         // Another change in between is refused by the version index that was seen here.
         let found = client.inspect_secret(class, &reference).await?;
-        let labels = changed(class, found.labels, labels_add, &labels_rm)?;
+        let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, found.version_index))
     };
     client.update_secret(class, &reference, Change { labels, version_limit }).await?;

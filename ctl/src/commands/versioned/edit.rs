@@ -52,7 +52,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     }
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
     // It becomes the name of a file, which must not lead elsewhere.
-    let name = SecretName::parse(&found.name)?;
+    let name = SecretName::parse(&found.spec().name)?;
     let memory = PathBuf::from(MEMORY);
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
@@ -67,7 +67,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let stored = async {
         edited?;
         let value = Plaintext::of_bytes(class, "the editor", Zeroizing::new(text))?;
-        store(host, class, (name.as_str(), NonZeroU64::new(found.version_index)), value).await
+        store(host, class, name.as_str(), NonZeroU64::new(found.version_index), value).await
     };
     let number = stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str())))?;
     Ok(out::text(rotate::line(name.as_str(), number))?)
@@ -77,7 +77,8 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
 async fn store(
     host: &Host,
     class: Class,
-    (name, expected): (&str, Option<NonZeroU64>),
+    name: &str,
+    expected: Option<NonZeroU64>,
     value: Plaintext,
 ) -> Result<u32, Failure> {
     let rotation = Rotation { is_active: true, expected, ..Rotation::default() };

@@ -50,10 +50,11 @@ fn pretty_text(class: Class, found: &v1::Value) -> String {
         let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
         format!(" - {}\n", out::printable(&label))
     };
-    let heading = if found.labels.is_empty() { "" } else { "Labels:\n" };
-    let labels = found.labels.iter().map(label).fold(heading.to_owned(), |all, one| all + &one);
-    let (id, name) = (&found.id, &found.name);
-    let driver = match found.driver.as_str() {
+    let heading = if found.spec().labels.is_empty() { "" } else { "Labels:\n" };
+    let labels =
+        found.spec().labels.iter().map(label).fold(heading.to_owned(), |all, one| all + &one);
+    let (id, name) = (&found.id, &found.spec().name);
+    let driver = match found.spec().driver.as_str() {
         "" => String::new(),
         driver => format!("Driver:            {driver}\n"),
     };

@@ -39,7 +39,7 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut found = Client::connect(host).await?.list_secrets(class, filters).await?;
-    found.sort_by(|a, b| natural::compare(&a.name, &b.name));
+    found.sort_by(|a, b| natural::compare(&a.spec().name, &b.spec().name));
     Ok(out::text(listing(class, found, clock::now_ns()).render(&format)?)?)
 }
 

@@ -14,7 +14,7 @@ pub(super) fn settle(
     for (name, value) in values {
         if is_trimmed {
             value.trim_newline();
-            if value.size() == 0 {
+            if value.size_bytes() == 0 {
                 return Err(VersionedError::OnlyNewline(name.clone()));
             }
         } else if value.is_echoed() {

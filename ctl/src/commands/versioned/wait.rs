@@ -110,7 +110,7 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
 }
 
 fn judge(class: Class, found: &v1::Value, version: u32, goal: Goal) -> Result<Progress, WaitError> {
-    let name = found.name.clone();
+    let name = found.spec().name.clone();
     let current = found.current;
     let version = if version == 0 { current } else { version };
     if current != version {

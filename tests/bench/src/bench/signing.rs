@@ -56,13 +56,16 @@ pub fn measure(time: Duration) -> Result<Signed, Failure> {
         black_box(issue_leaf(&plan, &public, &root, &key)?);
         Ok(())
     })?;
-    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, own.expose(), &random)?;
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, own.expose(), &random)
+        .map_err(|error| error.to_string())?;
     let message = [7; SIGNED_BYTES];
-    let signature = pair.sign(&random, &message)?;
+    let signature = pair.sign(&random, &message).map_err(|error| error.to_string())?;
     let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key().as_ref());
     let bare = rate(time, || {
-        public.verify(black_box(&message), signature.as_ref())?;
-        black_box(pair.sign(&random, black_box(&message))?);
+        public
+            .verify(black_box(&message), signature.as_ref())
+            .map_err(|error| error.to_string())?;
+        black_box(pair.sign(&random, black_box(&message)).map_err(|error| error.to_string())?);
         Ok(())
     })?;
     Ok(Signed { certificates, opened, bare })

@@ -37,7 +37,7 @@ fn held(daemon: &Daemon) -> (u64, usize) {
 async fn pour_on(addr: SocketAddr) {
     let pouring = async |number| {
         let stream = Stranger::new(number).shake(addr).await.expect("strangers may ask");
-        pour(stream, ISSUE, (LARGE.0, 16 << 20), LARGE.1).await
+        pour(stream, ISSUE, LARGE.0, 16 << 20, LARGE.1).await
     };
     let taken = tokio::join!(pouring(1), pouring(2), pouring(3));
     println!("of the largest calls were taken: {taken:?} bytes");

@@ -197,7 +197,7 @@ fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
             if who == ENDED {
                 tokio::time::sleep(2 * ENDS_AFTER).await;
             }
-            timeout(Duration::from_secs(5), pour(stream, path, (150, length), 600 << 20)).await
+            timeout(Duration::from_secs(5), pour(stream, path, 150, length, 600 << 20)).await
         });
         let more = kib(&daemon, "VmHWM").saturating_sub(before);
         println!("{who}: {taken:?} bytes were taken, and {more} KiB");

@@ -190,7 +190,7 @@ fn a_user_who_may_call_takes_neither_memory_nor_the_places_of_others() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let stream = tokio::net::UnixStream::connect(node.socket()).await.unwrap();
-            let pouring = pour(stream, "/coffer.v1.Secrets/List", (60, 4 << 20), 240 << 20);
+            let pouring = pour(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
             tokio::time::timeout(Duration::from_secs(5), pouring).await
         })
     });

@@ -30,7 +30,7 @@ const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Ends with it.
-pub(super) struct Serving {
+pub struct Serving {
     pub(super) accepting: AbortHandle,
     pub(super) path: PathBuf,
 }

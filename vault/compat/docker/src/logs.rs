@@ -40,7 +40,7 @@ pub(crate) async fn of_service(
     version: u32,
 ) -> Answer {
     let service = services::find(backend, reference).await?;
-    follow(backend, (service.id, service.spec.task.has_tty()), None, query, version).await
+    follow(backend, service.id, service.spec.task.has_tty(), None, query, version).await
 }
 
 pub(crate) async fn of_task(
@@ -52,12 +52,13 @@ pub(crate) async fn of_task(
     // As the task's template is shown, for clients go by that.
     let (task, is_raw) =
         answer::with_room(backend, tasks::find_with_tty(backend, reference)).await?.0;
-    follow(backend, (task.service_id, is_raw), Some(task.id), query, version).await
+    follow(backend, task.service_id, is_raw, Some(task.id), query, version).await
 }
 
 async fn follow(
     backend: &Backend,
-    (service, is_raw): (String, bool),
+    service: String,
+    is_raw: bool,
     task: Option<String>,
     query: &Query,
     version: u32,

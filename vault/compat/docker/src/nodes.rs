@@ -6,13 +6,13 @@ use coffer_proto::v1;
 use coffer_service_spec::given::Given;
 use coffer_service_spec::objects;
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::answer::{Answer, done, ok};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{Backend, root_certificate, time};
+use crate::{Backend, root_certificate};
 
 const FILTERS: &[&str] = &["id", "name", "label", "node.label", "role", "membership"];
 

@@ -105,7 +105,7 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     (backend.protect)(Box::pin(async move {
         let _reserved = reserved;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let changed = change(&owned, (method.as_str(), &names), &query, (&body, words), version);
+        let changed = change(&owned, (method.as_str(), &names), &query, &body, words, version);
         // The client may have disconnected.
         sender.send(changed.await).ok();
     }))
@@ -145,7 +145,8 @@ async fn change(
     backend: &Backend,
     asked: (&str, &[&str]),
     query: &Query,
-    (body, words): (&Value, Option<Vec<u8>>),
+    body: &Value,
+    words: Option<Vec<u8>>,
     version: u32,
 ) -> Answer {
     match asked {

@@ -9,11 +9,11 @@ use futures_util::{StreamExt as _, future, stream};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
+use crate::Backend;
 use crate::answer::{self, Answer, created, done};
 use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
-use crate::{Backend, time};
 
 /// Objects of one page. Thousands are listed in a few.
 const PAGE: u32 = 1_000;

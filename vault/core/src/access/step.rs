@@ -197,7 +197,7 @@ impl Policy {
             Step::RemoveIssuer { name, force } => next.remove_issuer(name, *force)?,
             Step::JwtLogin(entry) => next.enter(entry, now)?,
             Step::TokenLogin { session, token, from } => {
-                next.enter_by_token(*session, (*token, *from), now)?;
+                next.enter_by_token(*session, *token, *from, now)?;
             }
         }
         Ok(next)

@@ -273,7 +273,8 @@ impl Policy {
     pub(super) fn enter_by_token(
         &mut self,
         key: KeyDigest,
-        (digest, from): (TokenDigest, IpAddr),
+        digest: TokenDigest,
+        from: IpAddr,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         let (identity, token) = self.who_has_token(digest, from, now)?;

@@ -212,7 +212,8 @@ impl Load {
 pub(super) fn choose(
     nodes: &[&Arc<Node>],
     service: &ServiceSpec,
-    (own, all): (&Load, &Load),
+    own: &Load,
+    all: &Load,
     taken: &Taken,
     (row, rejecting): (&Row, &Rejecting),
 ) -> Option<NodeId> {

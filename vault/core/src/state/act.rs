@@ -61,7 +61,7 @@ impl State {
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
             NodeAction::ChangeSeat(id, raft_id, change) => {
-                self.change_seat(stamp, (id, raft_id), change)
+                self.change_seat(stamp, id, raft_id, change)
             }
             NodeAction::Update(update) => self.update_node(stamp, update),
             NodeAction::Confirm(id, known) => self.confirm_node(stamp, id, known),

@@ -101,7 +101,8 @@ impl State {
     pub(super) fn note_canary_end(
         &mut self,
         stamp: &Stamp,
-        (before, after): (&Versioned, &Versioned),
+        before: &Versioned,
+        after: &Versioned,
         otherwise: &CanaryResult,
     ) -> Option<Arc<[Change]>> {
         let version = before.tried().filter(|version| after.tried() != Some(*version))?;

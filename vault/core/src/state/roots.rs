@@ -50,7 +50,7 @@ impl State {
             Step::Acknowledge(node, ack) => return self.acknowledge(node, ack),
             Step::Abort(id) => self.abort_root(stamp, id)?,
             Step::Finish(id, phase, tokens) => {
-                self.finish_root((id, phase), tokens.map(|tokens| *tokens))?;
+                self.finish_root(id, phase, tokens.map(|tokens| *tokens))?;
             }
             Step::SignBy(external) => {
                 let cluster = self.cluster_mut()?;
@@ -179,7 +179,8 @@ impl State {
 
     fn finish_root(
         &mut self,
-        (id, phase): (u64, Phase),
+        id: u64,
+        phase: Phase,
         tokens: Option<[Sealed; 2]>,
     ) -> Result<(), Refusal> {
         let change = self.change_of(id)?;

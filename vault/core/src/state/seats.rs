@@ -44,7 +44,8 @@ impl State {
     pub(super) fn change_seat(
         &mut self,
         stamp: &mut Stamp,
-        (id, raft_id): (NodeId, u64),
+        id: NodeId,
+        raft_id: u64,
         change: SeatChange,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;

@@ -369,7 +369,7 @@ impl State {
             let before = self.values(class).table.get(object.id).cloned();
             let changes = before.and_then(|before| {
                 object.note_moves(&before, stamp.index);
-                self.note_canary_end(stamp, (&before, &object), canary)
+                self.note_canary_end(stamp, &before, &object, canary)
             });
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;

@@ -13,8 +13,8 @@ use crate::service::Grant;
 use crate::service::task::Held;
 use crate::service::tests::{grant, granting};
 use crate::state::command::{
-    DestroyVersion, KeysAction, NewObject, NewTask, NewVersion, Resealed, SealedAt, SecretAction,
-    ServiceAction, UpdateObject,
+    Action, DestroyVersion, KeysAction, NewObject, NewTask, NewVersion, Resealed, SealedAt,
+    SecretAction, ServiceAction, UpdateObject,
 };
 
 /// A command in small numbers: objects and services of a handful, names of which some are equal.

@@ -13,7 +13,7 @@ use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::tests::{grant, granting, spec};
 use crate::service::{Grant, ServiceSpec};
 use crate::state::command::{
-    ClusterAction, DestroyVersion, KeysAction, NewObject, NewVersion, RaiseLevel, Refusal,
+    Action, ClusterAction, DestroyVersion, KeysAction, NewObject, NewVersion, RaiseLevel, Refusal,
     Resealed, SealedAt, SecretAction, ServiceAction, UpdateObject,
 };
 use crate::state::request::RequestId;

@@ -151,7 +151,7 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
         }
         RotationStep::Renew(nodes) => step(manager, Step::Ask(rotation.id, nodes)).await?,
         RotationStep::Finish(finish) => {
-            passed(manager.finish_root((rotation.id, rotation.phase), finish).await)?;
+            passed(manager.finish_root(rotation.id, rotation.phase, finish).await)?;
             tracing::info!(root = finish.signer.0, "the root rotation is complete");
         }
     }

@@ -116,7 +116,8 @@ impl Manager {
     pub async fn log_in(
         &self,
         context: RequestContext,
-        (session, by): (KeyDigest, Fingerprint),
+        session: KeyDigest,
+        by: Fingerprint,
         code: Option<&TokenSecret>,
     ) -> Result<u64, CallError> {
         let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
@@ -198,7 +199,7 @@ impl Manager {
             SigningKey::parse(self.open_own(cluster, Kind::ApiRootKey)?.expose(), &random)?;
         let document = KeyDocument::generate(&random)?;
         let public = SigningKey::parse(document.expose(), &random)?.public_key();
-        Ok((document, issuing().server(names, &public, (cluster.id.as_str(), &root_key))?))
+        Ok((document, issuing().server(names, &public, cluster.id.as_str(), &root_key)?))
     }
 }
 

@@ -172,8 +172,10 @@ fn is_managers(chain: &str) -> Result<bool, IssueError> {
 pub(super) async fn issue_outside(
     cluster: &Cluster,
     own: Option<&Tls>,
-    (node, role): (NodeId, Role),
-    (request, public): (&[u8], &PublicKey),
+    node: NodeId,
+    role: Role,
+    request: &[u8],
+    public: &PublicKey,
 ) -> Result<Issued, AdmitError> {
     let (cluster_id, node) = (cluster.id.as_str(), node.as_str());
     let wanted = Wanted { cluster: cluster_id, node, role: certified(role) };
@@ -211,7 +213,7 @@ impl Manager {
             view.state.refuse_without_place(role).map_err(CallError::from)?;
         }
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
-        let issued = self.issue(cluster, (id, role), (request, &public)).await?;
+        let issued = self.issue(cluster, id, role, request, &public).await?;
         let meta = Meta {
             version_index: 0,
             created_at: Timestamp::default(),
@@ -300,7 +302,7 @@ impl Manager {
             Some(other) if other.id != id => return Err(AdmitError::KeyTaken),
             _ => {}
         }
-        let mut issued = self.issue(cluster, (id, node.role), (request, &public)).await?;
+        let mut issued = self.issue(cluster, id, node.role, request, &public).await?;
         if node.engine.is_some() {
             issued.request = request.to_vec();
         }
@@ -398,12 +400,14 @@ impl Manager {
     pub(super) async fn issue(
         &self,
         cluster: &Cluster,
-        (node, role): (NodeId, Role),
-        (request, public): (&[u8], &PublicKey),
+        node: NodeId,
+        role: Role,
+        request: &[u8],
+        public: &PublicKey,
     ) -> Result<Issued, AdmitError> {
         if !cluster.signer().external.is_empty() {
             let own = Some(self.tls.as_ref());
-            return issue_outside(cluster, own, (node, role), (request, public)).await;
+            return issue_outside(cluster, own, node, role, request, public).await;
         }
         let root_key = self.open_root(cluster, cluster.signer().generation)?;
         Ok(issue(cluster, root_key.expose(), node, role, public)?)

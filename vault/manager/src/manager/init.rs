@@ -222,7 +222,7 @@ pub(crate) async fn identity_from_outside(
     let own = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
     let (request, public) = request(&own)?;
     let issued =
-        issue_outside(cluster, None, (node, Role::Manager), (request.as_bytes(), &public)).await?;
+        issue_outside(cluster, None, node, Role::Manager, request.as_bytes(), &public).await?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
         key: Zeroizing::new(own.expose().to_vec()),

@@ -84,7 +84,8 @@ impl Manager {
     pub async fn log_in_by_jwt(
         &self,
         context: RequestContext,
-        (text, provider): (&str, Option<&IssuerName>),
+        text: &str,
+        provider: Option<&IssuerName>,
         request: &JwtRequest<'_>,
     ) -> Result<u64, JwtLoginError> {
         let (jwt, view) = (Jwt::parse(text)?, self.read().await?);
@@ -96,7 +97,7 @@ impl Manager {
         let mut found = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
         // Clusters of Kubernetes often have the same URL: the keys tell them apart.
         for issuer in policy.issuers().filter(is_meant) {
-            match (self.entry_by((policy, issuer), &jwt, request, &context).await, &found) {
+            match (self.entry_by(policy, issuer, &jwt, request, &context).await, &found) {
                 (next, Err(JwtLoginError::UnknownIssuer(_))) => found = next,
                 (Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature)), _) => {}
                 (next, _) => found = next,
@@ -110,7 +111,8 @@ impl Manager {
 
     async fn entry_by(
         &self,
-        (policy, issuer): (&Policy, &Arc<Issuer>),
+        policy: &Policy,
+        issuer: &Arc<Issuer>,
         jwt: &Jwt<'_>,
         request: &JwtRequest<'_>,
         context: &RequestContext,
@@ -158,7 +160,8 @@ impl Manager {
     pub async fn log_in_by_token(
         &self,
         context: RequestContext,
-        (session, from): (KeyDigest, IpAddr),
+        session: KeyDigest,
+        from: IpAddr,
         token: &AccessToken,
     ) -> Result<u64, CallError> {
         let (token, view) = (TokenDigest(token.digest()), self.read().await?);

@@ -166,7 +166,8 @@ impl Sessions {
     /// Something of a node's session, if that is its newest.
     fn with_live<T>(
         &self,
-        (id, session): (NodeId, ObjectId),
+        id: NodeId,
+        session: ObjectId,
         look: impl FnOnce(&Live) -> T,
     ) -> Result<T, SessionError> {
         let leading = self.leading.lock();
@@ -177,7 +178,7 @@ impl Sessions {
 
     /// What a node's session is told; ends with it.
     pub fn of(&self, id: NodeId, session: ObjectId) -> Result<watch::Receiver<Told>, SessionError> {
-        self.with_live((id, session), |live| live.told.subscribe())
+        self.with_live(id, session, |live| live.told.subscribe())
     }
 
     /// The way to tell a node of its tasks.
@@ -186,12 +187,12 @@ impl Sessions {
         id: NodeId,
         session: ObjectId,
     ) -> Result<Arc<watch::Sender<Assigned>>, SessionError> {
-        self.with_live((id, session), |live| Arc::clone(&live.assigned))
+        self.with_live(id, session, |live| Arc::clone(&live.assigned))
     }
 
     /// Waits until a node may have more written: none fills the log by saying something new without end.
     pub async fn may_write(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
-        let written = self.with_live((id, session), |live| Arc::clone(&live.written))?;
+        let written = self.with_live(id, session, |live| Arc::clone(&live.written))?;
         let mut written = written.lock().await;
         let (since, count) = *written;
         let is_full = count >= WRITTEN_PER_SEC;

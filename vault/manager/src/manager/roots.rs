@@ -289,7 +289,8 @@ impl Manager {
     /// Ends a rotation: the old key goes from the state, and the tokens are other ones if the root is.
     pub(crate) async fn finish_root(
         &self,
-        (id, phase): (u64, Phase),
+        id: u64,
+        phase: Phase,
         finish: Finish,
     ) -> Result<(), CallError> {
         let mut tries_left = SEAL_TRIES;

@@ -110,7 +110,7 @@ impl Manager {
                 return Changed::of(view.state.index(), known.clone());
             }
             let sealed =
-                self.seal_next((&view.state, &context), class, &versions, readers, label.as_ref())?;
+                self.seal_next(&view.state, &context, class, &versions, readers, label.as_ref())?;
             match self
                 .act_for(context.clone(), Action::Secret(SecretAction::Rotate(class, sealed)))
                 .await
@@ -124,7 +124,8 @@ impl Manager {
 
     fn seal_next(
         &self,
-        (state, context): (&State, &RequestContext),
+        state: &State,
+        context: &RequestContext,
         class: Class,
         versions: &[NextVersion],
         readers: Readers,

@@ -9,7 +9,6 @@ use coffer_core::access::{
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
-use coffer_core::state::command::ClusterAction;
 use coffer_core::time::Timestamp;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
@@ -269,10 +268,10 @@ pub(super) fn api_root_to(root: &ApiRoot) -> stored::ApiRoot {
 }
 
 pub(super) fn set_api_root_to(root: &ApiRoot, replaces: bool) -> stored::command::Action {
-    stored::command::Action::Cluster(ClusterAction::SetApiRoot(stored::SetApiRoot {
+    stored::command::Action::SetApiRoot(stored::SetApiRoot {
         root: Some(api_root_to(root)),
         replaces,
-    }))
+    })
 }
 
 pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, CodecError> {

@@ -66,7 +66,7 @@ async fn live(line: &Arc<Line>) -> Result<Option<TaskEnd>, HelperError> {
     let Ok(Some(begin)) = line.receive().await else { return Ok(None) };
     let (plan, registry, mounts) = begun(begin)?;
     let engine = Engine::at(plan.engine.clone());
-    let ended = contain(line, &engine, (&plan, registry), mounts).await;
+    let ended = contain(line, &engine, &plan, registry, mounts).await;
     // How it ended is known, whatever comes of this. What is left the daemon sweeps away.
     engine.remove(&plan.name).await.ok();
     ended
@@ -86,11 +86,12 @@ fn begun(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
 async fn contain(
     line: &Arc<Line>,
     engine: &Engine,
-    (plan, registry): (&Plan, String),
+    plan: &Plan,
+    registry: String,
     mounts: TaskMounts,
 ) -> Result<Option<TaskEnd>, HelperError> {
     let Made { container, warnings, check, placed } = tokio::select! {
-        made = make(engine, (plan, registry), mounts) => made?,
+        made = make(engine, plan, registry, mounts) => made?,
         // Nothing but the end is said meanwhile.
         _ = line.receive() => return Ok(None),
     };
@@ -126,7 +127,8 @@ struct Made {
 
 async fn make(
     engine: &Engine,
-    (plan, registry): (&Plan, String),
+    plan: &Plan,
+    registry: String,
     mounts: TaskMounts,
 ) -> Result<Made, HelperError> {
     let path = format!("/images/{}/json", plan.image());

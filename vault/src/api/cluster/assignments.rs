@@ -151,7 +151,7 @@ impl Told {
         for (id, task) in now {
             let task = match self.engine {
                 _ if before.get(id).is_some_and(|before| task.is_told_by(before)) => None,
-                Some(node) => self.for_engine(manager, (*id, node), task).await?,
+                Some(node) => self.for_engine(manager, *id, node, task).await?,
                 None => Some(task_to(*id, task)),
             };
             let Some(task) = task else { continue };
@@ -180,14 +180,15 @@ impl Told {
     async fn for_engine(
         &mut self,
         manager: &Arc<Manager>,
-        (id, node): (TaskId, NodeId),
+        id: TaskId,
+        node: NodeId,
         task: &Assignment,
     ) -> Result<Option<swarmkit::Task>, Gone> {
         let mut told = engines::task(id, node, task, registry(manager, task));
         let Some(container) = told.spec.as_mut().and_then(|spec| spec.container.as_mut()) else {
             return Ok(Some(told));
         };
-        let filled = match templates::fill(manager, (id, node), task, container).await {
+        let filled = match templates::fill(manager, id, node, task, container).await {
             Ok(filled) => filled,
             // The engine has the container already, and needs only its desired state.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(told)),

@@ -47,7 +47,7 @@ impl EventsService for Daemon {
         let forgotten_until = events.forgotten_until();
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
-        let sending = send((events, reader.clone()), first, until, sender);
+        let sending = send(events, reader.clone(), first, until, sender);
         self.spawn_for(payer, async move {
             match rest.filter(|_| !only_past) {
                 // It is over then, whatever was still to come.
@@ -71,7 +71,8 @@ fn gone(error: EventsGone) -> Status {
 
 /// Sends up to an index, or until the watcher is gone, or so slow that what it has not seen is forgotten.
 async fn send(
-    (events, reader): (Events, Reader),
+    events: Events,
+    reader: Reader,
     (mut batch, mut place): (Vec<Event>, Place),
     until: Option<u64>,
     watcher: mpsc::Sender<Result<v1::Event, Status>>,

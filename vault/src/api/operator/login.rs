@@ -85,7 +85,7 @@ async fn make_session(
         let token = AccessToken::parse(&token).map_err(invalid)?;
         let from = context.actor.as_ref().and_then(|actor| actor.address);
         let from = from.ok_or_else(|| Status::internal("the caller's address is not known"))?;
-        return Ok(manager.log_in_by_token(context, (key, from), &token).await?);
+        return Ok(manager.log_in_by_token(context, key, from, &token).await?);
     }
     if !jwt.is_empty() {
         let wanted = request.identity.as_deref().map(name_from).transpose()?;
@@ -95,7 +95,7 @@ async fn make_session(
             ObjectId::from_entropy(entropy::random()),
         );
         let request = JwtRequest { session: key, wanted: wanted.as_ref(), code, id };
-        let entering = manager.log_in_by_jwt(context, (&jwt, provider.as_ref()), &request);
+        let entering = manager.log_in_by_jwt(context, &jwt, provider.as_ref(), &request);
         return Ok(Box::pin(entering).await?);
     }
     if !is_fresh(&request.challenge, &key, clock::now().secs()) {
@@ -106,7 +106,7 @@ async fn make_session(
     let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
     let by = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
     let by = by.map_err(|error| Status::permission_denied(error.to_string()))?;
-    Ok(manager.log_in(context, (key, by), code.as_ref()).await?)
+    Ok(manager.log_in(context, key, by, code.as_ref()).await?)
 }
 
 fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {

@@ -135,7 +135,8 @@ fn writable<'a>(
 /// A version without a value is to come from the secret's plugin.
 async fn fetch_next(
     daemon: &Daemon,
-    (state, rights): (&State, &Rights),
+    state: &State,
+    rights: &Rights,
     version: &mut v1::NewVersion,
 ) -> Result<(), Status> {
     let secret = writable(state, rights, Class::Secret, &version.reference)?;
@@ -263,7 +264,7 @@ pub(in crate::api) async fn rotate_secrets(
     versions = bounded(versions)?;
     if let Some((_, view, rights)) = &seen {
         for version in versions.iter_mut().filter(|version| has_driver(version)) {
-            fetch_next(daemon, (&view.state, rights), version).await?;
+            fetch_next(daemon, &view.state, rights, version).await?;
         }
     }
     let first = u8::try_from(canary).unwrap_or(u8::MAX);

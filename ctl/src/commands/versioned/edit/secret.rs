@@ -37,7 +37,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let number = if value.expose() == before.value.expose() {
         0
     } else {
-        store(host, Class::Secret, (name, NonZeroU64::new(before.version_index)), value).await?
+        store(host, Class::Secret, name, NonZeroU64::new(before.version_index), value).await?
     };
     Ok(out::text(rotate::line(name, number))?)
 }

@@ -31,7 +31,8 @@ pub(in crate::api) fn is_template(manager: &Manager, key: ValueKey) -> bool {
 /// Replaces the templates in a task's container. After a failure, the container has no texts that could be templates.
 pub(in crate::api) async fn fill(
     manager: &Arc<Manager>,
-    (id, node): (TaskId, NodeId),
+    id: TaskId,
+    node: NodeId,
     task: &Assignment,
     container: &mut ContainerSpec,
 ) -> Result<Filled, String> {
@@ -49,7 +50,7 @@ pub(in crate::api) async fn fill(
         return Ok(Filled::new());
     }
     texts(container).for_each(|(text, _)| text.clear());
-    let recipient = recipient(manager, (id, node), task).ok_or("its node or service is gone")?;
+    let recipient = recipient(manager, id, node, task).ok_or("its node or service is gone")?;
     let (values, task) = (open(manager, task.files().filter(|_| needs_values))?, task.clone());
     let filled = recipient.fill(move |filler| {
         let texts = originals
@@ -58,7 +59,7 @@ pub(in crate::api) async fn fill(
             .map(|(text, is_variable)| literal(filler, text, *is_variable));
         Ok::<_, FillError>((
             texts.collect::<Result<Vec<_>, _>>()?,
-            fill_values(filler, (id, &task), &values)?,
+            fill_values(filler, id, &task, &values)?,
         ))
     });
     let (literals, filled) = filled.await.map_err(|error| chain(&error))?;
@@ -91,11 +92,7 @@ fn literal(filler: &Filler<'_>, text: &str, is_variable: bool) -> Result<String,
     Ok(format!("{name}{}", filler.text(template)?.replace("{{", r#"{{"{{"}}"#)))
 }
 
-fn recipient(
-    manager: &Manager,
-    (id, node): (TaskId, NodeId),
-    task: &Assignment,
-) -> Option<Recipient> {
+fn recipient(manager: &Manager, id: TaskId, node: NodeId, task: &Assignment) -> Option<Recipient> {
     manager.consensus().with_state(|state| {
         let node = state.node(node)?;
         Some(Recipient {
@@ -124,7 +121,8 @@ fn open(
 
 fn fill_values(
     filler: &Filler<'_>,
-    (id, task): (TaskId, &Assignment),
+    id: TaskId,
+    task: &Assignment,
     values: &BTreeMap<ValueKey, Value>,
 ) -> Result<Filled, FillError> {
     let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
