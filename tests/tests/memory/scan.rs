@@ -180,7 +180,7 @@ fn the_search_finds_any_piece_in_any_form() {
     let trace = Trace::new();
     let value = trace.value(300);
     let own = std::process::id();
-    let hexadecimal: String = HEXLOWER.encode(value);
+    let hexadecimal: String = HEXLOWER.encode(&value);
     let pieces = [value[3..18].to_vec(), value[100..117].to_vec(), hexadecimal[7..22].into()];
     for (count, piece) in pieces.iter().enumerate() {
         for shift in 0..8 {
