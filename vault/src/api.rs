@@ -57,7 +57,14 @@ pub(crate) async fn serve(
         [(); 3].map(|()| listener::incoming());
     let (is_rootless, docker) = (daemon.is_rootless(), Arc::new(docker(Arc::clone(&daemon))));
     let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
-    let servers = listener::Servers { is_owner, owner, grpc, logins, docker };
+    let servers = listener::Servers {
+        is_owner,
+        owner,
+        grpc,
+        logins,
+        docker,
+        callers: daemon.callers.handle(),
+    };
     let _remote = remote.map(|remote| remote.start(&daemon, servers.clone()));
     tokio::spawn(listener::sort_connections(socket, servers));
     let server = |incoming, streams_max, stop| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::{getpriority_process, setpriority_process};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::simulation;
@@ -52,11 +52,12 @@ impl SideRuntime {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        let handle = self.0.lock().as_ref().map(|runtime| runtime.handle().clone());
-        match handle {
-            Some(runtime) => runtime.spawn(work),
-            None => tokio::spawn(work),
-        }
+        self.handle().spawn(work)
+    }
+
+    /// Returns its handle, or that of the current runtime if it has no threads of its own.
+    pub fn handle(&self) -> Handle {
+        self.0.lock().as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
     }
 
     /// Cancels all tasks and waits for the threads to exit.

@@ -19,6 +19,7 @@ use coffer_tls::cork::Corked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -86,6 +87,8 @@ pub(super) struct Servers {
     /// gRPC for strangers, who get very few calls at a time.
     pub logins: mpsc::Sender<io::Result<Connection>>,
     pub docker: Arc<dyn Fn(Connection) + Send + Sync>,
+    /// The runtime that serves everyone but the daemon's own user.
+    pub callers: Handle,
 }
 
 /// Connections for a server of gRPC, as they come.
@@ -122,9 +125,12 @@ pub(super) struct RemotePeer {
 /// Gives each connection to the server whose language it speaks, until that of gRPC ends. A failed accept ends nothing.
 pub(super) async fn sort_connections(socket: UnixListener, servers: Servers) {
     let (places, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
+    let runtime_of = |peer: &Peer| {
+        if (servers.is_owner)(peer) { Handle::current() } else { servers.callers.clone() }
+    };
     loop {
         let connection = tokio::select! {
-            connection = accept(&socket, &places, &open) => connection,
+            connection = accept(&socket, &places, &open, runtime_of) => connection,
             () = servers.owner.closed() => return,
         };
         tokio::spawn(sort(connection, servers.clone()));
@@ -135,23 +141,25 @@ async fn accept(
     socket: &UnixListener,
     places: &Arc<ConnectionSlots>,
     open: &Arc<Semaphore>,
+    runtime_of: impl Fn(&Peer) -> Handle,
 ) -> Connection {
     let open = Arc::clone(open).acquire_owned().await.ok();
     loop {
         let accepted = socket.accept().await.and_then(|(stream, _)| {
             let peer = stream.peer_cred()?;
             let (uid, pid) = (peer.uid(), peer.pid());
-            Ok((
-                stream,
-                Peer {
-                    uid,
-                    pid,
-                    counted_as: LimitKey::User(counted_as(uid)),
-                    proof: None,
-                    address: None,
-                    login_user: login_user::of(pid, uid),
-                },
-            ))
+            let peer = Peer {
+                uid,
+                pid,
+                counted_as: LimitKey::User(counted_as(uid)),
+                proof: None,
+                address: None,
+                login_user: login_user::of(pid, uid),
+            };
+            // The runtime that serves it also watches it, or each message would wake two threads.
+            let (stream, runtime) = (stream.into_std()?, runtime_of(&peer));
+            let _in_runtime = runtime.enter();
+            Ok((UnixStream::from_std(stream)?, peer))
         });
         match accepted {
             Ok((stream, peer)) => {
@@ -366,9 +374,9 @@ mod tests {
         for _ in 0..3 {
             others.push(UnixStream::connect(&path).await.unwrap());
         }
-        let first = accept(&socket, &places, &open).await;
-        let _second = accept(&socket, &places, &open).await;
-        let mut third = Box::pin(accept(&socket, &places, &open));
+        let first = accept(&socket, &places, &open, |_| Handle::current()).await;
+        let _second = accept(&socket, &places, &open, |_| Handle::current()).await;
+        let mut third = Box::pin(accept(&socket, &places, &open, |_| Handle::current()));
         assert!(poll_immediate(&mut third).await.is_none(), "there are two already");
         drop(first);
         third.await;
