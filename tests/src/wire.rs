@@ -134,10 +134,9 @@ impl Wire {
 
     /// Reads a stream until it ends or fails, for at most this long.
     pub fn drain(&self, path: &str, message: Vec<u8>, most: Duration) {
-        if let Ok(Stream { mut answers, .. }) = self.stream(path, message) {
-            let all = async { while let Ok(Some(_)) = answers.message().await {} };
-            self.runtime.block_on(async { tokio::time::timeout(most, all).await.ok() });
-        }
+        let Ok(Stream { mut answers, .. }) = self.stream(path, message) else { return };
+        let all = async { while let Ok(Some(_)) = answers.message().await {} };
+        self.runtime.block_on(async { tokio::time::timeout(most, all).await.ok() });
     }
 
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {

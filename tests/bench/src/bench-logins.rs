@@ -100,7 +100,8 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
         .stderr(Stdio::null())
         .output()?;
     let key =
-        KeyPair::from_pkcs8(PrivatePkcs8KeyDer::from_pem_slice(&made.stdout)?.secret_pkcs8_der())?;
+        KeyPair::from_pkcs8(PrivatePkcs8KeyDer::from_pem_slice(&made.stdout)?.secret_pkcs8_der())
+            .map_err(|error| error.to_string())?;
     let PublicKeyComponents::<Vec<u8>> { n, e } = key.public().into();
     let keys =
         json!({"keys": [{"kid": "k", "kty": "RSA", "n": encode_url(&n), "e": encode_url(&e)}]});
@@ -137,7 +138,8 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
         let parts = [json!({"alg": "RS256", "kid": "k", "typ": "JWT"}), claims];
         let signed = parts.map(|part| encode_url(part.to_string().as_bytes())).join(".");
         let mut signature = vec![0; key.public().modulus_len()];
-        key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed.as_bytes(), &mut signature)?;
+        key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), signed.as_bytes(), &mut signature)
+            .map_err(|error| error.to_string())?;
         jwts.push(format!("{signed}.{}", encode_url(&signature)));
     }
     Ok(jwts)

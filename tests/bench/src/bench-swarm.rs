@@ -132,7 +132,7 @@ async fn measure_round(
     for (cell, (clients, bytes)) in rounds.iter_mut().zip(CELLS) {
         // Who comes first changes with every round.
         for turn in 0..2 {
-            if (turn + round) % 2 == 0 {
+            if (turn + round).is_multiple_of(2) {
                 cell.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
             } else {
                 cell.swarm.push(theirs(args, &swarm, &managers, clients, bytes).await?);

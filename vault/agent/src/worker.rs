@@ -170,6 +170,7 @@ impl Worker {
     }
 
     /// Also looks for its managers at these addresses.
+    #[must_use]
     pub fn with_hints(self, hints: Vec<SocketAddr>) -> Self {
         Self { hints, ..self }
     }

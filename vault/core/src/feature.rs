@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::state::command::{Action, ClusterAction, SecretAction};
+use crate::state::command::{Action, ClusterAction};
 
 /// A step in what the log may hold, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,13 +29,11 @@ impl Level {
 }
 
 /// Returns the level that the cluster must have reached before an action is proposed.
-pub fn since(
-    #[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all are at level 1"))]
-    action: &Action,
-) -> Level {
+#[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all are at level 1"))]
+pub fn since(action: &Action) -> Level {
     #[cfg(debug_assertions)]
-    if let (Some(level), Action::Secret(SecretAction::Update(..))) =
-        (crate::planted::level(), action)
+    if let Action::Secret(crate::state::command::SecretAction::Update(..)) = action
+        && let Some(level) = crate::planted::level()
     {
         return Level(level);
     }

@@ -75,11 +75,6 @@ fn numbers(text: &str, between: char) -> Option<[u16; 3]> {
     text.split(between).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
-/// Days since 1970, counted in years that begin in March, so that leap days come last.
-#[expect(
-    clippy::arithmetic_side_effects,
-    reason = "each has four digits at most, and the year is 1970 or later"
-)]
 /// As in RFC 3339, with all nine digits, so that texts sort as moments do.
 impl fmt::Display for Timestamp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -209,7 +209,7 @@ impl Supervisor {
         }
     }
 
-    fn take(&mut self, messages::Heard { word, files, .. }: messages::Heard) {
+    fn take(&mut self, messages::Heard { word, files }: messages::Heard) {
         match word {
             Word::Keep { key, note } => {
                 if key == FILES {

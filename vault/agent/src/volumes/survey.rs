@@ -98,7 +98,7 @@ impl Survey {
         Record {
             name,
             held: held.or_else(at_start).unwrap_or_default(),
-            note: details.state.started_at.to_owned(),
+            note: details.state.started_at.clone(),
         }
     }
 

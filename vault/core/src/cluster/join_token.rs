@@ -114,9 +114,9 @@ mod tests {
             revoked_at: None,
             returning: None,
         };
-        let endless = Token { ends_at: None, uses_max: None, uses: u32::MAX, ..good.clone() };
-        let used = Token { uses: 2, ..good.clone() };
-        let revoked = Token { revoked_at: Some(at(70)), ..used.clone() };
+        let endless = Token { ends_at: None, uses_max: None, uses: u32::MAX, ..good };
+        let used = Token { uses: 2, ..good };
+        let revoked = Token { revoked_at: Some(at(70)), ..used };
         for (token, now, standing, ended) in [
             (&good, 99, Standing::Good, None),
             (&good, 100, Standing::Expired, Some(100)),

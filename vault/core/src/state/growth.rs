@@ -296,7 +296,8 @@ mod tests {
         let object = UpdateObject { id, expected: None, labels: labels(), limit: None };
         let (expected, role, availability) = (None, None, None);
         let node = NodeUpdate { id: node, expected, role, availability, labels: labels() };
-        let update = UpdateService { id: service(), expected: None, spec: web() };
+        let scaled = Box::new(ServiceSpec { replicas: 2, ..*web() });
+        let update = UpdateService { id: service(), expected: None, spec: scaled };
         [
             Action::Secret(SecretAction::Update(Class::Secret, object)),
             Action::Node(NodeAction::Update(node)),

@@ -213,7 +213,7 @@ impl State {
         let ManagerPlace { addr, hostname, engine_version, level, machine } = place;
         let is_whole = machine.is_some();
         let machine = machine.unwrap_or_else(|| node.machine.clone());
-        let confirmed = self.confirmed_before(&node, &hostname, &machine);
+        let confirmed = confirmed_before(&node, &hostname, &machine);
         let placed = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
         if is_whole {
             // No new version index: an operator's change must not fail because a manager started.
@@ -238,27 +238,13 @@ impl State {
             return Ok(Outcome::Done);
         }
         let Described { hostname, engine_version, level, machine } = said;
-        let confirmed = self.confirmed_before(&node, &hostname, &machine);
+        let confirmed = confirmed_before(&node, &hostname, &machine);
         let status = NodeStatus::Ready;
         // No new version index: an operator's change must not fail because a node came.
         let changed = Node { hostname, engine_version, level, status, machine, confirmed, ..node };
         self.put_node(stamp, changed);
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
-    }
-
-    /// What was confirmed of a node that now says this. What was believed without a question is so no longer than the node
-    /// says the same.
-    fn confirmed_before(
-        &self,
-        node: &Node,
-        hostname: &str,
-        machine: &Machine,
-    ) -> Option<Confirmed> {
-        let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
-        let is_first = node.hostname.is_empty();
-        let stays = is_same || is_first;
-        node.confirmed.clone().or_else(|| (!stays).then(|| node.said()))
     }
 
     /// What the operator saw counts: if the node says something else by now, that is not confirmed.
@@ -447,4 +433,12 @@ impl State {
         stamp.event_of(ObjectKind::Node, EventAction::Update, named, changes);
         self.nodes.insert(node);
     }
+}
+
+/// Returns what is confirmed of a node that now reports this. A node that needed no confirmation,
+/// such as a manager, is trusted only for as long as it reports the same.
+fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<Confirmed> {
+    let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
+    let stays = is_same || node.hostname.is_empty();
+    node.confirmed.clone().or_else(|| (!stays).then(|| node.said()))
 }

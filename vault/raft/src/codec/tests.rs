@@ -5,6 +5,7 @@ mod bounds;
 mod caller;
 mod cluster;
 mod delivery;
+mod nodes;
 mod root;
 mod services;
 mod tokens;
@@ -251,79 +252,6 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     ]
 }
 
-/// What came with several managers.
-fn node_actions() -> Vec<(&'static str, Action)> {
-    let node = NodeId::from_entropy([2; 17]);
-    vec![
-        ("want-epoch-after", Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))),
-        ("use-key", Action::Keys(KeysAction::UseEpoch(use_key()))),
-        ("drop-epochs-before", Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))),
-        ("admit-node", Action::Node(NodeAction::Admit(Box::new(whole_node())))),
-        ("renew-node", Action::Node(NodeAction::Renew(node, issued(), None))),
-        (
-            "renew-node-proven",
-            Action::Node(NodeAction::Renew(node, issued(), Some(KeyPin([5; 32])))),
-        ),
-        (
-            "renew-engine",
-            Action::Node(NodeAction::Renew(
-                node,
-                workers::issued_to_engine(),
-                Some(KeyPin([5; 32])),
-            )),
-        ),
-        ("admit-engine", Action::Node(NodeAction::Admit(Box::new(workers::engine())))),
-        ("describe-node", Action::Node(NodeAction::Describe(node, Box::new(workers::described())))),
-        (
-            "describe-node-silent",
-            Action::Node(NodeAction::Describe(node, Box::new(workers::described_without_engine()))),
-        ),
-        ("admit-node-token", Action::Node(NodeAction::Admit(Box::new(node_by_token())))),
-        ("create-token", Action::Cluster(ClusterAction::CreateToken(new_token()))),
-        ("create-token-bound", Action::Cluster(ClusterAction::CreateToken(bound_token()))),
-        ("revoke-token", Action::Cluster(ClusterAction::RevokeToken(token_id()))),
-        ("end-former-keys", Action::Node(NodeAction::EndFormerKeys(node, KeyPin([5; 32])))),
-        ("request-renewal", Action::Node(NodeAction::RequestRenewal(node))),
-        ("let-return", Action::Node(NodeAction::Reenroll(node, 1_900_000_000))),
-        ("place-manager", Action::Node(NodeAction::PlaceManager(node, workers::place()))),
-        (
-            "place-manager-machine",
-            Action::Node(NodeAction::PlaceManager(node, workers::place_of_machine())),
-        ),
-        ("update-node", Action::Node(NodeAction::Update(node_update()))),
-        ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed()))),
-        (
-            "admit-node-confirmed",
-            Action::Node(NodeAction::Admit(Box::new(workers::confirmed_node()))),
-        ),
-        ("remove-node", Action::Node(NodeAction::Remove(node, true))),
-        ("stand-alone", Action::Cluster(ClusterAction::ForceNewCluster(node))),
-        ("report-nodes", Action::Node(NodeAction::Report(vec![(node, NodeStatus::Down)]))),
-        ("rotate-token", Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed(11)))),
-        ("autolock-on", Action::Keys(KeysAction::SetAutolock(Some(sealed(12))))),
-        ("autolock-off", Action::Keys(KeysAction::SetAutolock(None))),
-        ("rotate-unlock-key", Action::Keys(KeysAction::RotateUnlockKey(sealed(13)))),
-        (
-            "activate-unlock-key",
-            Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey {
-                version: 2,
-                key: sealed(13),
-            })),
-        ),
-        ("backups-on", Action::Cluster(ClusterAction::Backup(Step::Set(Some(schedule()))))),
-        ("backups-off", Action::Cluster(ClusterAction::Backup(Step::Set(None)))),
-        ("ask-backup", Action::Cluster(ClusterAction::Backup(Step::Ask(node)))),
-        (
-            "backup-made",
-            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Ok((7, 900))))),
-        ),
-        (
-            "backup-failed",
-            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Err("no room".into())))),
-        ),
-    ]
-}
-
 fn use_key() -> UseEpoch {
     UseEpoch { epoch: Epoch(2), digest: Some(KeyDigest([7; 32])), fulfils: vec![5, 9] }
 }
@@ -386,7 +314,7 @@ fn every_payload_reads_as_it_was_written_and_is_written_as_it_always_was() {
     let commands = actions()
         .into_iter()
         .chain(later_actions())
-        .chain(node_actions())
+        .chain(nodes::node_actions())
         .chain(delivery::actions())
         .chain(root::actions())
         .chain(services::actions());
@@ -463,7 +391,7 @@ fn a_cluster_of_a_newer_level_is_not_taken_up_and_names_the_version() {
 // Case 52.
 #[test]
 fn bytes_out_of_range_are_refused_and_never_a_panic() {
-    let all = actions().into_iter().chain(later_actions()).chain(node_actions());
+    let all = actions().into_iter().chain(later_actions()).chain(nodes::node_actions());
     for (name, action) in all.chain(root::actions()).chain(services::actions()) {
         let bytes = encode_payload(&payload(action));
         for at in 0..bytes.len() {
@@ -525,7 +453,7 @@ fn a_state_comes_back_from_its_records() {
 }
 
 #[test]
-fn a_task_comes_back_with_what_it_holds_and_an_older_record_holds_nothing() {
+fn a_task_comes_back_with_what_it_holds_and_a_record_may_hold_nothing() {
     let mut state = state();
     let node = NodeId::from_entropy([2; 17]);
     let (service, id) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([7; 17]));

@@ -119,7 +119,7 @@ mod tests {
             uses: 2,
             used_at: Some(at.plus(2)),
             revoked_at: Some(at.plus(3)),
-            ..fresh.clone()
+            ..fresh
         };
         let node = NodeId::from_entropy([4; 17]);
         let bound = Token { returning: Some(node), ..fresh };

@@ -209,7 +209,7 @@ async fn ending_the_daemon_cancels_its_low_priority_tasks() {
 /// Returns the records of all logs, log by log.
 fn records_of(audit: &coffer_audit::Audit) -> Vec<Record> {
     audit.flush().unwrap();
-    let (filter, span) = (Filter::default(), Span { from: 0, is_backwards: false, limit: 100 });
+    let (filter, span) = (Filter::default(), Span { from: 0, is_backwards: false, limit: 10_000 });
     let page = |log| audit.chain(log).unwrap().page(&filter, span).unwrap().records;
     coffer_core::audit::Log::ALL.into_iter().flat_map(page).collect()
 }

@@ -442,13 +442,8 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
         container: None,
     };
     let held = Some(vec![Held { object, version: 2 }]);
-    bench.apply(
-        23 * SECOND,
-        Action::Service(ServiceAction::ReportTasks(
-            id,
-            vec![TaskReport { task: own, status, held, seen }],
-        )),
-    );
+    let reports = vec![TaskReport { task: own, status, held, seen }];
+    bench.apply(23 * SECOND, Action::Service(ServiceAction::ReportTasks(id, reports)));
     let gone = DestroyVersion { id: object, number: 3, is_forced: false };
     let destroyed =
         bench.apply(24 * SECOND, Action::Secret(SecretAction::DestroyVersion(Class::Secret, gone)));

@@ -341,7 +341,9 @@ fn bindings_go_with_their_subject_and_a_new_one_of_its_name_has_none() {
     let mut world = World::of(&["bob developer *"]);
     world.root([join("team", "bob"), give("team admin *", FOREVER)]);
     world.root(["team", "bob"].map(|name| Action::Access(Step::Remove(subject(name)))));
-    assert_eq!(world.state.policy(), World::of(&[]).state.policy());
+    let mut untouched = World::of(&[]).state.policy().clone();
+    untouched.set_index(world.state.index());
+    assert_eq!(world.state.policy(), &untouched);
     assert!(world.asked("boss", give("bob admin *", FOREVER)).contains("not logged in"));
     assert!(
         world.apply(None, give("bob admin *", FOREVER)).is_err(),

@@ -77,6 +77,7 @@ impl Drill {
                     self.act(Action::Node(NodeAction::Renew(id, issued, None))),
                     Outcome::Done
                 );
+                self.act(Action::Node(NodeAction::EndFormerKeys(id, KeyPin([n; 32]))));
             }
         }
         let heard = self.state.nodes().map(|node| (node.id, NodeStatus::Ready)).collect();

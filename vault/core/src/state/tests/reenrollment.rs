@@ -80,7 +80,8 @@ fn a_worker_that_comes_back_by_its_token_is_known_by_what_it_brings() {
     state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(brought.clone())))));
     let back = Node::clone(state.node(node_id(3)).unwrap());
     let (id, meta, hostname) = (node_id(3), back.meta, "host-3".to_owned());
-    assert_eq!(back, Node { id, meta, hostname, status: NodeStatus::Down, ..brought });
+    let confirmed = Some(crate::node::Confirmed::default());
+    assert_eq!(back, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..brought });
 }
 
 const DAY: u64 = 86_400;

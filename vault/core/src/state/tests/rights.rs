@@ -127,7 +127,9 @@ fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_i
         assert!(!is_for_root(&own), "the cluster itself: {action:?}");
         let unknown = Command { actor: Some(Actor::NOBODY), ..at(30, action.clone()) };
         let unknown = state.clone().run(70, unknown);
-        assert_eq!(is_for_root(&unknown), is_roots, "nobody known: {action:?}");
+        let is_refused =
+            matches!(unknown, Outcome::Refused(Refusal::Access(_) | Refusal::RootOnly { .. }));
+        assert!(is_refused, "an unknown caller may do nothing: {action:?}");
     }
 }
 

@@ -68,7 +68,7 @@ fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
         Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey { version: 1, key })),
         Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy([2; 17]))),
     ];
-    for (index, action) in (49..).zip(actions) {
+    for (index, action) in (50..).zip(actions) {
         let at = Timestamp::from_nanos(index);
         state.apply(index, Command { at, request: None, actor: None, action });
     }

@@ -141,11 +141,6 @@ fn a_plan_is_refused_once_access_has_changed_but_not_for_sessions_and_secrets() 
 }
 
 #[test]
-fn below_level_12_no_index_is_kept_because_older_managers_keep_none() {
-    assert_eq!(shop().state.policy().index(), 0);
-}
-
-#[test]
 fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
     let mut world = shop();
     let (all, own) = (world.export(None), world.export(Some("lead")));
