@@ -33,7 +33,6 @@ const PURE_CRATES: &[&str] = &[
     "ring",
     "serde_json",
     "static_assertions",
-    "subtle",
     "thiserror",
     "time",
     "x509-parser",

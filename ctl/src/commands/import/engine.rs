@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use coffer_core::secret::Class;
 use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use hyper::{Method, Request, StatusCode};
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use zeroize::Zeroizing;
@@ -97,25 +98,42 @@ impl Engine {
     }
 }
 
+#[derive(Deserialize)]
+struct Object {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Spec")]
+    spec: Spec,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Spec {
+    name: String,
+    labels: Option<Labels>,
+    data: Option<String>,
+    templating: Option<Driver>,
+    driver: Option<Driver>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Driver {
+    name: String,
+}
+
 fn listed(value: &Value) -> Option<Listed> {
-    let spec = &value["Spec"];
-    let has = |part: &str| spec[part]["Name"].as_str().is_some_and(|name| !name.is_empty());
-    let obstacle = if has("Templating") {
+    let Object { id, spec } = Object::deserialize(value).ok()?;
+    let is_set = |driver: Option<Driver>| driver.is_some_and(|driver| !driver.name.is_empty());
+    let obstacle = if is_set(spec.templating) {
         Some("a template, which every task reads otherwise: create it with --template-driver")
-    } else if has("Driver") {
+    } else if is_set(spec.driver) {
         Some("its value comes from a plugin: create it with --driver")
     } else {
         None
     };
-    let labels = spec["Labels"].as_object().into_iter().flatten();
-    let labels = labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
-    Some(Listed {
-        id: value["ID"].as_str()?.to_owned(),
-        name: spec["Name"].as_str()?.to_owned(),
-        labels: labels.collect(),
-        data: Zeroizing::new(STANDARD.decode(spec["Data"].as_str().unwrap_or_default()).ok()?),
-        obstacle,
-    })
+    let data = Zeroizing::new(STANDARD.decode(spec.data.unwrap_or_default()).ok()?);
+    Some(Listed { id, name: spec.name, labels: spec.labels.unwrap_or_default(), data, obstacle })
 }
 
 #[cfg(test)]

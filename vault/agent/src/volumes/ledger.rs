@@ -9,15 +9,17 @@ use std::{fs, io};
 
 use coffer_core::id::ObjectId;
 use coffer_core::service::task::Held;
-use serde_json::{Value, json};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// What the files of each mounted volume show.
     pub shown: BTreeMap<String, Shown>,
     /// The last load of each credential, by unit and credential name.
+    #[serde(with = "pairs")]
     pub loads: BTreeMap<(String, String), Record>,
     /// The running containers, by ID and volume.
+    #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
     /// The restart that failed, by volume.
     pub failures: BTreeMap<String, Record>,
@@ -26,18 +28,21 @@ pub(super) struct Ledger {
 }
 
 /// The versions in a volume's files.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shown {
+    #[serde(with = "versions")]
     pub now: Vec<Held>,
+    #[serde(with = "versions")]
     pub before: Vec<Held>,
     pub changed_secs: u64,
 }
 
 /// One entry about a container or a unit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     /// The name of the container, or of the unit's volume, or of the consumer that failed.
     pub name: String,
+    #[serde(with = "versions")]
     pub held: Vec<Held>,
     /// Tells one run of the consumer from the next; empty until it is known. For a failure, the reason.
     pub note: String,
@@ -67,8 +72,7 @@ impl Ledger {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             read => read?,
         };
-        Self::from_json(&serde_json::from_slice(&bytes)?)
-            .ok_or_else(|| io::ErrorKind::InvalidData.into())
+        Ok(serde_json::from_slice(&bytes)?)
     }
 
     /// Replaces the file in one step. An empty ledger has no file.
@@ -80,62 +84,42 @@ impl Ledger {
             });
         }
         let draft = path.with_added_extension("new");
-        fs::write(&draft, self.to_json().to_string())?;
+        fs::write(&draft, serde_json::to_vec(self)?)?;
         fs::rename(draft, path)
     }
+}
 
-    fn to_json(&self) -> Value {
-        let held = |all: &[Held]| {
-            all.iter().map(|one| json!([one.object.as_str(), one.version])).collect::<Value>()
-        };
-        let row = |key: Value, one: &Record| json!([key, one.name, held(&one.held), one.note]);
-        let rows = |all: &BTreeMap<(String, String), Record>| {
-            all.iter().map(|(key, one)| row(json!(key), one)).collect::<Value>()
-        };
-        let shown = self.shown.iter();
-        let shown = shown
-            .map(|(name, one)| json!([name, held(&one.now), held(&one.before), one.changed_secs]));
-        json!({
-            "Shown": shown.collect::<Value>(),
-            "Loads": rows(&self.loads),
-            "Containers": rows(&self.containers),
-            "Failures": self.failures.iter().map(|(key, one)| row(json!(key), one)).collect::<Value>(),
-            "FailedMounts": self.failed_mounts,
-        })
+/// Stores a map as a list of pairs, because a key in JSON must be a string.
+mod pairs {
+    use super::{BTreeMap, Deserialize, Deserializer, Record, Serializer};
+
+    type Records = BTreeMap<(String, String), Record>;
+
+    pub(super) fn serialize<S: Serializer>(all: &Records, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(all)
     }
 
-    fn from_json(json: &Value) -> Option<Self> {
-        let rows = |name: &str| json[name].as_array().map(|rows| rows.iter());
-        let record = |row: &Value| {
-            Some(Record { name: text(&row[1])?, held: held(&row[2])?, note: text(&row[3])? })
-        };
-        let keyed = |row: &Value| Some(((text(&row[0][0])?, text(&row[0][1])?), record(row)?));
-        let shown = |row: &Value| {
-            let (now, before, changed_secs) = (held(&row[1])?, held(&row[2])?, row[3].as_u64()?);
-            Some((text(&row[0])?, Shown { now, before, changed_secs }))
-        };
-        Some(Self {
-            shown: rows("Shown")?.map(shown).collect::<Option<_>>()?,
-            loads: rows("Loads")?.map(keyed).collect::<Option<_>>()?,
-            containers: rows("Containers")?.map(keyed).collect::<Option<_>>()?,
-            failures: rows("Failures")?
-                .map(|row| text(&row[0]).zip(record(row)))
-                .collect::<Option<_>>()?,
-            failed_mounts: rows("FailedMounts")?.map(text).collect::<Option<_>>()?,
-        })
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Records, D::Error> {
+        Vec::deserialize(from).map(Records::from_iter)
     }
 }
 
-fn text(json: &Value) -> Option<String> {
-    json.as_str().map(str::to_owned)
-}
+/// Stores each version as `[ID, number]`.
+mod versions {
+    use serde::de::Error as _;
 
-fn held(json: &Value) -> Option<Vec<Held>> {
-    let one = |pair: &Value| {
-        let object = ObjectId::parse(pair[0].as_str()?).ok()?;
-        Some(Held { object, version: pair[1].as_u64()?.try_into().ok()? })
-    };
-    json.as_array()?.iter().map(one).collect()
+    use super::{Deserialize, Deserializer, Held, ObjectId, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(all: &[Held], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(all.iter().map(|one| (one.object.as_str(), one.version)))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Held>, D::Error> {
+        let parse = |(id, version): (String, u32)| {
+            Ok(Held { object: ObjectId::parse(&id).map_err(D::Error::custom)?, version })
+        };
+        Vec::deserialize(from)?.into_iter().map(parse).collect()
+    }
 }
 
 #[cfg(test)]
@@ -168,6 +152,7 @@ mod tests {
             failures: [("f".into(), record)].into(),
             failed_mounts: ["g".into()].into(),
         };
-        assert_eq!(Ledger::from_json(&ledger.to_json()), Some(ledger));
+        let json = serde_json::to_vec(&ledger).unwrap();
+        assert_eq!(serde_json::from_slice::<Ledger>(&json).unwrap(), ledger);
     }
 }

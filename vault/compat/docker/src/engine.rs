@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt, Empty, Limited};
+use coffer_http::unix::{JSON, Local};
+use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
-use hyper::header::{HOST, HeaderValue, UPGRADE};
-use hyper::http::uri::InvalidUri;
-use hyper::{Request, Response, StatusCode};
+use hyper::header::UPGRADE;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -23,7 +23,6 @@ use crate::version::Versions;
 
 /// For a question that the engine knows the answer to.
 const DEADLINE: Duration = Duration::from_secs(20);
-const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// For what an engine speaks: clients wait for it before their first call.
 const VERSION_DEADLINE: Duration = Duration::from_secs(2);
@@ -50,17 +49,10 @@ impl Engine {
 
     /// One question of our own.
     pub(crate) async fn ask(&self, path: &str) -> Result<Value, Refused> {
-        let asking = async {
-            let mut sender = connect(&self.socket).await?;
-            let mut request = Request::new(Empty::<Bytes>::new());
-            *request.uri_mut() = path.parse().map_err(|error: InvalidUri| broken(&error))?;
-            request.headers_mut().insert(HOST, HeaderValue::from_static("docker"));
-            let answer = sender.send_request(request).await.map_err(|error| broken(&error))?;
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-            let bytes = body.map_err(|error| broken(&*error))?.to_bytes();
-            serde_json::from_slice(&bytes).map_err(|error| broken(&error))
-        };
-        timeout(DEADLINE, asking).await.map_err(|late| broken(&late))?
+        let (local, body) = (Local::at(self.socket.clone()), (JSON, String::new()));
+        let bytes = local.answer(Method::GET, path, body, DEADLINE).await;
+        serde_json::from_slice(&bytes.map_err(|error| broken(&error))?)
+            .map_err(|error| broken(&error))
     }
 
     /// Hands a request on.

@@ -1,11 +1,13 @@
 //! The bridges of the local engine that stand for networks with a name.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use coffer_core::access::Network;
 use coffer_core::service::NETWORK_LABEL;
 use coffer_http::unix::{LocalError, quoted};
 use hyper::Method;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::engine::Engine;
@@ -74,14 +76,14 @@ impl Engine {
     ) -> Result<(), BridgeError> {
         let failed = |source| BridgeError::Engine { name: name.to_owned(), source };
         let known = self.networks(json!({})).await.map_err(failed)?;
-        let same: Vec<_> = known.iter().filter(|network| network["Name"] == name).collect();
+        let same: Vec<_> = known.iter().filter(|network| network.name == name).collect();
         if !same.is_empty() {
             // Nobody was asked whether tasks may reach the containers of another one.
-            let is_ours = same.iter().all(|network| network["Labels"][NETWORK_LABEL].is_string());
+            let is_ours = same.iter().all(|network| network.is_ours());
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
         let mut taken = on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
-        taken.extend(subnets(&known));
+        taken.extend(known.into_iter().flat_map(EngineNetwork::subnets));
         let subnet = pool.free(&taken).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
         let body = json!({
             "Name": name,
@@ -113,9 +115,8 @@ impl Engine {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<(), LocalError> {
         let known = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
-        let named = known.iter().filter_map(|one| one["Name"].as_str().zip(one["Id"].as_str()));
-        let unwanted: Vec<_> = named.filter(|(name, _)| !is_wanted(name)).collect();
-        for (_, id) in unwanted {
+        let unwanted: Vec<_> = known.into_iter().filter(|one| !is_wanted(&one.name)).collect();
+        for EngineNetwork { id, .. } in unwanted {
             match self.local.ask(Method::DELETE, &format!("/networks/{id}"), None).await {
                 Ok(_) | Err(LocalError::Refused { .. }) => {}
                 Err(error) => return Err(error),
@@ -124,16 +125,44 @@ impl Engine {
         Ok(())
     }
 
-    async fn networks(&self, filters: Value) -> Result<Vec<Value>, LocalError> {
+    async fn networks(&self, filters: Value) -> Result<Vec<EngineNetwork>, LocalError> {
         let path = format!("/networks?filters={}", quoted(&filters.to_string()));
-        let known = self.local.ask(Method::GET, &path, None).await?;
-        Ok(known.as_array().cloned().unwrap_or_default())
+        let known: Option<_> = self.local.ask_for(Method::GET, &path, None).await?;
+        Ok(known.unwrap_or_default())
     }
 }
 
-fn subnets(networks: &[Value]) -> Vec<String> {
-    let configs = networks.iter().filter_map(|one| one["IPAM"]["Config"].as_array()).flatten();
-    configs.filter_map(|config| config["Subnet"].as_str()).map(str::to_owned).collect()
+/// An entry of the engine's list of networks. Go writes an empty list or map as `null`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EngineNetwork {
+    id: String,
+    name: String,
+    labels: Option<BTreeMap<String, String>>,
+    #[serde(rename = "IPAM")]
+    ipam: Ipam,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Ipam {
+    config: Option<Vec<IpamConfig>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct IpamConfig {
+    subnet: Option<String>,
+}
+
+impl EngineNetwork {
+    fn is_ours(&self) -> bool {
+        self.labels.as_ref().is_some_and(|labels| labels.contains_key(NETWORK_LABEL))
+    }
+
+    fn subnets(self) -> impl Iterator<Item = String> {
+        self.ipam.config.into_iter().flatten().filter_map(|config| config.subnet)
+    }
 }
 
 #[cfg(test)]
