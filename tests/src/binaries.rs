@@ -3,8 +3,8 @@
 //! Cargo builds no binary of another package for a test (only the unstable "artifact dependencies"
 //! would). So they are looked for beside the test executable, where `cargo build` puts them, and
 //! `cargo test --workspace`, since both packages have tests of their programs. If one is missing, or
-//! older than a source, `cargo build` is run once for this process: in the same profile and the same
-//! target directory.
+//! older than a source, cargo is run once for this process, in the same profile and the same target
+//! directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -100,21 +100,15 @@ pub(crate) fn plain_cargo() -> Command {
 /// Runs cargo.
 fn build(folder: &Path) {
     let mut command = plain_cargo();
-    command.args([
-        "build",
-        "--locked",
-        "--package",
-        "coffer-daemon",
-        "--package",
-        "coffer-ctl",
-        "--bins",
-    ]);
     match folder.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => {}
-        Some(profile) => {
-            command.args(["--profile", profile]);
+        // These two tests need the programs. `cargo build` would compile everything again in the
+        // `dev` profile, and leave an unoptimized daemon that is too slow for the tests.
+        Some("debug") | None => {
+            command.args(["test", "--workspace", "--no-run", "--test=cli", "--test=program"])
         }
-    }
+        Some(profile) => command.args(["build", "--bins", "--profile", profile]),
+    };
+    command.arg("--locked");
     command.env("CARGO_TARGET_DIR", folder.parent().expect("a profile has a parent"));
     match command.current_dir(source_tree()).output() {
         // Cargo leaves a program as it is when a source was touched that is not in it.
