@@ -34,7 +34,7 @@ pub enum AddrError {
 }
 
 /// The address that was typed: of this node alone.
-pub fn parse_addr(text: &str) -> Result<SocketAddr, AddrError> {
+pub(crate) fn parse_addr(text: &str) -> Result<SocketAddr, AddrError> {
     let addr: SocketAddr = text.parse().map_err(|_| AddrError::Form)?;
     if addr.ip().is_loopback() { Ok(addr) } else { Err(AddrError::NotLoopback(addr)) }
 }

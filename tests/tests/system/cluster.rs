@@ -3,7 +3,6 @@
 
 mod audit;
 mod away;
-mod comeback;
 mod external;
 mod forced;
 mod interrupted;
@@ -14,6 +13,7 @@ mod learner;
 mod members;
 mod moved;
 mod outages;
+mod reenrollment;
 mod remains;
 mod removed;
 mod renewal;

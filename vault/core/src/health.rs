@@ -16,7 +16,7 @@ use crate::limits::{
     ENGINES_NAMED_MAX, MANAGER_SILENT_MS, RESPONSIVE_MS, ROOT_WARN_SECS,
     STORED_CERTIFICATE_WARN_SECS,
 };
-use crate::node::membership::Roster;
+use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
 use crate::state::DeliveryTroubles;
@@ -87,7 +87,7 @@ pub struct Facts {
     /// The addresses of two managers that each report the other's removal.
     pub dispute: Option<[String; 2]>,
     /// The leader's view of the managers. Empty if no leader has reported it.
-    pub roster: Roster,
+    pub membership_view: MembershipView,
     pub last_index: u64,
     pub managers: Vec<ManagerFacts>,
     pub root_end_secs: u64,
@@ -164,7 +164,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     raft::consensus(facts, &mut all);
     raft::managers(facts, &mut all);
-    raft::membership(&facts.roster, &mut all);
+    raft::membership(&facts.membership_view, &mut all);
     raft::unlock_key(facts, &mut all);
     certificates(facts, &mut all);
     clocks(facts, &mut all);

@@ -19,6 +19,7 @@ pub mod init;
 mod issuer_keys;
 mod logins;
 pub mod manager_poll;
+pub mod membership_view;
 pub mod meters;
 pub mod node_sessions;
 pub mod own_certificate;
@@ -27,7 +28,6 @@ mod peer_probe;
 mod rate_limit;
 pub mod reports;
 mod roots;
-pub mod roster;
 mod secrets;
 mod services;
 pub mod stored_certificates;
@@ -95,7 +95,7 @@ pub use crl::CrlRefused;
 pub use external::ExternalError;
 pub use files::Files;
 pub use https::HttpsError;
-pub use init::{DRAFT, FoundError, Founding, init_cluster, init_cluster_in, remove_draft};
+pub use init::{DRAFT, FoundError, Founding, init_cluster, remove_draft};
 pub use issuer_keys::FetchError;
 pub use logins::{JwtLoginError, SetIssuerError};
 pub use peer_key::PeerKeyError;
@@ -563,7 +563,7 @@ impl Manager {
     }
 
     /// Opens the key of a root, while it is kept; from an older view, too, as above.
-    pub fn open_root(
+    pub(crate) fn open_root(
         &self,
         cluster: &Cluster,
         generation: Generation,

@@ -29,7 +29,7 @@ pub use container::{
     NetworkPool, TASK_LABEL, VolumeUser, test_of, watch_silence,
 };
 pub use error::{LaunchError, Step};
-pub use limits::{IMAGE_PULL_MAX, SPEC_BYTES_MAX};
+pub use limits::IMAGE_PULL_MAX;
 pub use message::DecodeError;
 pub use spec::{LaunchSpec, SecretVariable, SpecError, TaskUser};
 pub use task::{

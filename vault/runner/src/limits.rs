@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// A described task, encoded. The kernel takes 2 MiB of arguments and environment at most (a
 /// quarter of an 8 MiB stack); half of it leaves room for its own bookkeeping.
-pub const SPEC_BYTES_MAX: usize = 1 << 20;
+pub(crate) const SPEC_BYTES_MAX: usize = 1 << 20;
 
 /// A message between the runner's processes: a tag, a few numbers and a path of at most 4,096
 /// bytes.

@@ -39,7 +39,9 @@ pub struct OutputRing {
     lines: VecDeque<Line>,
     kept_bytes: usize,
     next_position: u64,
-    dropped_bytes: u64,
+    /// Lets the tests check that every byte is either kept or dropped.
+    #[cfg(test)]
+    dropped_bytes: usize,
     stdout: Pending,
     stderr: Pending,
 }
@@ -60,6 +62,7 @@ impl OutputRing {
             lines: VecDeque::new(),
             kept_bytes: 0,
             next_position: 0,
+            #[cfg(test)]
             dropped_bytes: 0,
             stdout: Pending::default(),
             stderr: Pending::default(),
@@ -109,11 +112,6 @@ impl OutputRing {
         self.kept_bytes
     }
 
-    /// How many bytes of lines are no longer kept.
-    pub fn dropped_bytes(&self) -> u64 {
-        self.dropped_bytes
-    }
-
     fn pending(&mut self, stream: Stream) -> &mut Pending {
         match stream {
             Stream::Stdout => &mut self.stdout,
@@ -155,8 +153,10 @@ impl OutputRing {
         while self.kept_bytes > self.limits.bytes_max && self.lines.len() > 1 {
             let Some(oldest) = self.lines.pop_front() else { return };
             self.kept_bytes = self.kept_bytes.saturating_sub(cost(&oldest.bytes));
-            let bytes = u64::try_from(oldest.bytes.len()).unwrap_or(u64::MAX);
-            self.dropped_bytes = self.dropped_bytes.saturating_add(bytes);
+            #[cfg(test)]
+            {
+                self.dropped_bytes += oldest.bytes.len();
+            }
         }
     }
 }

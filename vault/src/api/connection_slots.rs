@@ -5,14 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use coffer_core::node::connection_slots::{LimitKey, Places, Share};
+use coffer_core::node::connection_slots::{LimitKey, Share, SlotTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::connection_end::End;
 
 /// Slots that connections of many tasks share.
-pub(super) struct ConnectionSlots(Mutex<Places<oneshot::Sender<()>>>);
+pub(super) struct ConnectionSlots(Mutex<SlotTable<oneshot::Sender<()>>>);
 
 /// One of them, until it is dropped.
 pub(super) struct ConnectionSlot {
@@ -24,7 +24,7 @@ pub(super) struct ConnectionSlot {
 
 impl ConnectionSlots {
     pub(super) fn new(share: Share) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Places::new(share))))
+        Arc::new(Self(Mutex::new(SlotTable::new(share))))
     }
 
     /// How many are taken.

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use coffer_core::cluster::clocks::Difference;
 use coffer_core::health::{Facts, ManagerFacts, Warning};
 use coffer_core::id::NodeId;
-use coffer_core::node::membership::Roster;
+use coffer_core::node::membership::MembershipView;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::schedule::{ServiceTroubles, troubles};
 use coffer_core::state::{DeliveryTroubles, State};
 use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
+use coffer_manager::membership_view::membership_view;
 use coffer_manager::reports::{Answers, Heard, leaders_report, with_leaders_report};
-use coffer_manager::roster::roster;
 use coffer_os::clock;
 use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_pki::identity::Claim;
@@ -84,10 +84,10 @@ impl ClusterHealth {
             missing: missing.map(|one| one.facts.hostname.clone()).collect(),
             exclusion: manager.exclusion(),
             dispute: manager.dialer().dispute(),
-            roster: if has_leader && is_informed {
-                roster(&standing, state)
+            membership_view: if has_leader && is_informed {
+                membership_view(&standing, state)
             } else {
-                Roster::default()
+                MembershipView::default()
             },
             last_index,
             managers: managers

@@ -66,7 +66,7 @@ pub struct Asked {
 impl Daemon {
     /// Describes what a new cluster would be made of, and which peers answer. Refuses if a peer has
     /// a leader, belongs to a later recovery, or reports that this manager was removed.
-    pub async fn prospect(&self) -> Result<Prospect, ForceError> {
+    pub(crate) async fn prospect(&self) -> Result<Prospect, ForceError> {
         let manager = self.remaining()?;
         let replies = require_lost(&manager).await?;
         let (view, standing) = (manager.consensus().view(), manager.consensus().standing());

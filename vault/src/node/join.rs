@@ -149,7 +149,7 @@ async fn make(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Join
 }
 
 /// The same in an empty folder that stays where it is.
-pub async fn join_in(
+async fn join_in(
     folder: Arc<dyn Folder>,
     joining: Joining,
     limits: Limits,

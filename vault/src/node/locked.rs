@@ -75,7 +75,7 @@ impl LockedNode {
 
 impl Daemon {
     /// Gives a call to the audit. A locked manager remembers the newest ones until it can; without a cluster there is no audit.
-    pub fn record_call(&self, called: Called) {
+    pub(crate) fn record_call(&self, called: Called) {
         // Asked under the lock: whoever unlocks takes the calls after it has said so.
         let mut calls = self.locked.calls.lock();
         if self.locked.is_locked() {

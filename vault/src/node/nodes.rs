@@ -67,7 +67,7 @@ impl Daemon {
 
     /// Demotes the voters that do not answer, and returns their names. A peer key cannot change
     /// while a voter is down, so they would keep stolen copies of the others' keys valid.
-    pub async fn demote_silent_voters(
+    pub(crate) async fn demote_silent_voters(
         &self,
         context: &RequestContext,
     ) -> Result<Vec<String>, CallError> {

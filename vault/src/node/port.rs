@@ -97,7 +97,7 @@ impl Daemon {
 
     /// Returns where a joining node should listen. A cluster beside a Docker Swarm uses the second
     /// port on all nodes, also where Docker is only a worker and leaves the first one free.
-    pub fn listen_beside(&self, remote: &str, asked: String, advertise: &str) -> String {
+    pub(crate) fn listen_beside(&self, remote: &str, asked: String, advertise: &str) -> String {
         let is_beside = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
         let follows = asked.is_empty() && is_beside && self.may_use_second_port(advertise);
         if follows { SECOND_LISTEN.to_string() } else { asked }

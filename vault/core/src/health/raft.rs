@@ -2,7 +2,7 @@
 
 use super::{Facts, NO_LEADER, Warning, warning};
 use crate::limits::CAUGHT_UP_ENTRIES;
-use crate::node::membership::{Obstacle, Roster};
+use crate::node::membership::{MembershipView, Obstacle};
 use crate::node::peer_set::Exclusion;
 
 pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
@@ -101,10 +101,10 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     }
 }
 
-pub(super) fn membership(roster: &Roster, all: &mut Vec<Warning>) {
-    for record in &roster.records {
+pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning>) {
+    for record in &membership_view.records {
         let (name, id) = (&record.name, record.id);
-        if let Some(obstacle) = roster.role_obstacle(record) {
+        if let Some(obstacle) = membership_view.role_obstacle(record) {
             let (change, undo) = match record.seat.demotion {
                 Some(_) => ("demotion", "promote"),
                 None => ("promotion", "demote"),
@@ -115,14 +115,14 @@ pub(super) fn membership(roster: &Roster, all: &mut Vec<Warning>) {
                 format!("it continues by itself; to cancel it: coffer node {undo} {id}"),
             ));
         }
-        if let Some(obstacle @ Obstacle::Voters(_)) = roster.key_obstacle(record) {
+        if let Some(obstacle @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
             all.push(warning(
                 false,
                 format!("manager {name} still uses its old peer key: {obstacle}"),
                 "until then, an old copy of its disk is accepted as that manager",
             ));
         }
-        if roster.has_missed_removal(record) {
+        if membership_view.has_missed_removal(record) {
             all.push(warning(
                 false,
                 format!("manager {name} has not seen the removal of another manager yet"),

@@ -25,7 +25,7 @@ fn healthy() -> Facts {
         missing: Vec::new(),
         exclusion: None,
         dispute: None,
-        roster: Roster::default(),
+        membership_view: MembershipView::default(),
         last_index: 100,
         managers: ["a", "b", "c"].map(manager).into(),
         root_end_secs: 4_000 * 86_400,

@@ -58,7 +58,7 @@ pub struct Share {
 }
 
 /// The places that are taken, each with what it takes to close its connection.
-pub struct Places<T> {
+pub struct SlotTable<T> {
     share: Share,
     taken: usize,
     next: u64,
@@ -66,7 +66,7 @@ pub struct Places<T> {
     by_key: BTreeMap<LimitKey, VecDeque<(u64, T)>>,
 }
 
-impl<T> Places<T> {
+impl<T> SlotTable<T> {
     pub fn new(share: Share) -> Self {
         Self { share, taken: 0, next: 0, by_key: BTreeMap::new() }
     }
@@ -134,7 +134,7 @@ mod tests {
 
     /// Connections from these addresses, one after the other, numbered from 0: which are closed, in order.
     fn closed(total: usize, each: usize, from: &[u8]) -> Vec<usize> {
-        let mut places = Places::new(Share { total, each });
+        let mut places = SlotTable::new(Share { total, each });
         let arrive = |(number, n): (usize, &u8)| places.take(address(*n), number).1;
         let closed = from.iter().enumerate().filter_map(arrive).collect();
         assert!(places.taken() <= total, "{from:?}");
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_place_that_was_given_back_is_free_and_one_that_was_lost_is_not_given_back_again() {
-        let mut places = Places::new(Share { total: 2, each: 2 });
+        let mut places = SlotTable::new(Share { total: 2, each: 2 });
         let (first, _) = places.take(address(1), 'a');
         let (second, _) = places.take(address(1), 'b');
         places.leave(address(1), second);

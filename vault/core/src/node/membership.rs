@@ -39,7 +39,7 @@ pub struct Member {
 
 /// The leader's view of the managers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Roster {
+pub struct MembershipView {
     pub leader: u64,
     pub last_index: u64,
     /// The log index of the newest membership.
@@ -84,7 +84,7 @@ pub enum Obstacle {
     Committing,
 }
 
-impl Roster {
+impl MembershipView {
     /// Returns the steps that are possible now, the most urgent first. If one fails, the next may
     /// be tried.
     pub fn steps(&self) -> Vec<MembershipStep> {

@@ -1,6 +1,6 @@
 //! A manager's seat: the part of its node record that Raft's membership is brought in line with.
 //!
-//! The record holds what is wanted, and the membership holds what is in force. `roster` decides the
+//! The record holds what is wanted, and the membership holds what is in force. `view` decides the
 //! steps from one to the other.
 
 use crate::node::key_pin::KeyPin;

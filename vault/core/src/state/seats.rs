@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// Returns the managers as the roster needs them.
+    /// Returns the managers as the membership view needs them.
     pub fn recorded_managers(&self) -> Vec<Recorded> {
         let recorded = self.managers().filter_map(|node| {
             let (name, addr) = (node.name().to_owned(), node.addr.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coffer_core::limits::MANAGER_SILENT_MS;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::membership::{MembershipStep, Recorded, Roster};
+use coffer_core::node::membership::{MembershipStep, MembershipView, Recorded};
 use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::state::State;
@@ -16,7 +16,7 @@ use coffer_raft::{MemberChange, MemberChangeError, Standing, View};
 use tokio::time::Instant;
 
 use super::{Controller, Next};
-use crate::manager::roster::roster;
+use crate::manager::membership_view::membership_view;
 use crate::manager::{CallError, Manager};
 
 /// The pause between checks while nothing is pending.
@@ -64,7 +64,7 @@ impl Controller for RaftMembership {
             return Ok(Next::Within(CHECK_EVERY));
         }
         self.report(manager, &view.state, &standing).await;
-        let known = roster(&standing, &view.state);
+        let known = membership_view(&standing, &view.state);
         if !known.steps().is_empty() && take_a_step(manager).await? {
             return Ok(Next::Now);
         }
@@ -84,35 +84,35 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     if !standing.is_leader || !standing.is_membership_committed {
         return Ok(false);
     }
-    let take = |roster, step| async move { take(manager, &roster, step).await };
-    try_steps(roster(&standing, &view.state), || consensus.heartbeat_round(), take).await
+    let take = |membership_view, step| async move { take(manager, &membership_view, step).await };
+    try_steps(membership_view(&standing, &view.state), || consensus.heartbeat_round(), take).await
 }
 
-/// Tries the roster's steps in order until one succeeds.
+/// Tries the membership view's steps in order until one succeeds.
 async fn try_steps<Round, Taken>(
-    mut roster: Roster,
+    mut membership_view: MembershipView,
     heartbeat_round: impl Fn() -> Round,
-    take: impl Fn(Roster, MembershipStep) -> Taken,
+    take: impl Fn(MembershipView, MembershipStep) -> Taken,
 ) -> Result<bool, StepError>
 where
     Round: Future<Output = BTreeSet<u64>>,
     Taken: Future<Output = Result<(), StepError>>,
 {
     let mut result = Ok(false);
-    for step in roster.steps() {
+    for step in membership_view.steps() {
         if changes_voters(&step) {
-            // Nothing may wait between this round and the step. Reading the roster or a failed step
+            // Nothing may wait between this round and the step. Reading the membership view or a failed step
             // can take seconds, and a voter that has died since would leave the new set without a
             // majority.
             let responsive = heartbeat_round().await;
-            for member in &mut roster.members {
+            for member in &mut membership_view.members {
                 member.is_responsive = responsive.contains(&member.raft_id);
             }
-            if !roster.steps().contains(&step) {
+            if !membership_view.steps().contains(&step) {
                 continue;
             }
         }
-        result = take(roster.clone(), step).await.map(|()| true);
+        result = take(membership_view.clone(), step).await.map(|()| true);
         if result.is_ok() {
             break;
         }
@@ -130,7 +130,11 @@ fn changes_voters(step: &MembershipStep) -> bool {
     )
 }
 
-async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Result<(), StepError> {
+async fn take(
+    manager: &Manager,
+    membership_view: &MembershipView,
+    step: MembershipStep,
+) -> Result<(), StepError> {
     let listed = |one: Recorded| ListedManager {
         id: one.id,
         raft_id: one.raft_id,
@@ -160,7 +164,7 @@ async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Resul
             return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
         }
         MembershipStep::ChangeSeat(id, raft_id, change) => {
-            let mut members = roster.members.iter();
+            let mut members = membership_view.members.iter();
             let is_silent = members.any(|one| one.raft_id == raft_id && !one.is_responsive);
             if change == SeatChange::StartDemotion && is_silent {
                 // It gets no heartbeats after this, and `node rm` needs to know that it is down.
@@ -170,7 +174,7 @@ async fn take(manager: &Manager, roster: &Roster, step: MembershipStep) -> Resul
             return Ok(());
         }
     };
-    Ok(manager.consensus().change_members(roster.membership_index, change).await?)
+    Ok(manager.consensus().change_members(membership_view.membership_index, change).await?)
 }
 
 impl RaftMembership {
@@ -219,7 +223,7 @@ mod tests {
     use super::*;
 
     /// Voters numbered from 1 that all answered recently. The first one leads.
-    fn voters(count: u8, demoted: &[u8]) -> Roster {
+    fn voters(count: u8, demoted: &[u8]) -> MembershipView {
         let record = |n: u8| Recorded {
             raft_id: n.into(),
             id: NodeId::from_entropy([n; 17]),
@@ -240,13 +244,17 @@ mod tests {
             matched: Some(0),
         };
         let members = records.iter().map(member).collect();
-        Roster { leader: 1, members, records, ..Roster::default() }
+        MembershipView { leader: 1, members, records, ..MembershipView::default() }
     }
 
     /// Returns the steps that are tried if each one fails, and one voter is dead from the start or
     /// dies during the first attempt.
-    async fn attempts(roster: Roster, victim: u64, is_dead: bool) -> Vec<MembershipStep> {
-        let all: BTreeSet<_> = roster.members.iter().map(|one| one.raft_id).collect();
+    async fn attempts(
+        membership_view: MembershipView,
+        victim: u64,
+        is_dead: bool,
+    ) -> Vec<MembershipStep> {
+        let all: BTreeSet<_> = membership_view.members.iter().map(|one| one.raft_id).collect();
         let (is_dead, tried) = (Cell::new(is_dead), RefCell::new(Vec::new()));
         let is_alive = |id: &u64| *id != victim || !is_dead.get();
         let round = || ready(all.iter().copied().filter(is_alive).collect());
@@ -255,12 +263,12 @@ mod tests {
             tried.borrow_mut().push(step);
             ready(Err(MemberChangeError::NoSuccessor.into()))
         };
-        try_steps(roster, round, take).await.ok();
+        try_steps(membership_view, round, take).await.ok();
         tried.into_inner()
     }
 
     #[tokio::test]
-    async fn a_live_voter_stays_if_another_died_while_the_roster_was_read() {
+    async fn a_live_voter_stays_if_another_died_while_the_membership_was_read() {
         let removal = MembershipStep::SetVoters([1, 2].into());
         assert_eq!(attempts(voters(3, &[3]), 2, false).await, [removal]);
         assert_eq!(attempts(voters(3, &[3]), 2, true).await, []);

@@ -81,7 +81,7 @@ impl Manager {
     }
 
     /// How the chains stand against what this manager published last. None without an audit.
-    pub async fn audit_reports(
+    pub(crate) async fn audit_reports(
         &self,
         known: Option<&Published>,
     ) -> io::Result<Option<[Report; 3]>> {

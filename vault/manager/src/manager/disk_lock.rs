@@ -93,7 +93,7 @@ impl Locking {
     }
 
     /// Waits until the disk has reached a lock version. Returns `false` on a timeout.
-    pub async fn wait_for_version(&self, version: u32) -> bool {
+    pub(crate) async fn wait_for_version(&self, version: u32) -> bool {
         let mut followed = self.followed.subscribe();
         let followed = followed.wait_for(|followed| *followed >= version);
         timeout(LOCK_PATIENCE, followed).await.is_ok_and(|followed| followed.is_ok())
@@ -112,14 +112,14 @@ impl Locking {
     }
 
     /// Writes the node's certificate and key. Whoever does holds `renewing`.
-    pub fn write_identity(&self, credentials: &Credentials) -> io::Result<()> {
+    pub(crate) fn write_identity(&self, credentials: &Credentials) -> io::Result<()> {
         let file = identity::to_file(credentials, self.disk_key.expose(), entropy::random());
         replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)
     }
 
     /// Has the key in use vouch for the one that takes its place, so that managers which are away can follow. Written
     /// before the new one is used.
-    pub fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
+    pub(crate) fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
         let in_use = self.read_identity()?;
         Ok(rollovers::append(self.folder.as_ref(), own, &in_use.key, &next.key)?)
     }

@@ -108,7 +108,7 @@ async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Ma
 }
 
 /// The same in an empty folder that stays where it is.
-pub async fn init_cluster_in(
+async fn init_cluster_in(
     folder: Arc<dyn Folder>,
     founding: Founding,
     limits: Limits,

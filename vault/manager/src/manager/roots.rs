@@ -4,7 +4,7 @@ use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
 use coffer_core::cluster::{Cluster, Signer};
 use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
-use coffer_core::state::command::{Action, ClusterAction, Refusal};
+use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
 use coffer_os::{clock, entropy};
 use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
 use coffer_pki::external::{Wanted, ask_cross};
@@ -127,6 +127,17 @@ struct NewRoot {
 }
 
 impl Manager {
+    /// Asks a node to rotate its key and certificate. Returns once the request is committed; the
+    /// node has a new certificate when `State::is_to_renew` is false for it again.
+    pub async fn request_renewal(
+        &self,
+        context: RequestContext,
+        reference: &str,
+    ) -> Result<Changed, CallError> {
+        let id = self.read().await?.state.find_node(reference)?.id;
+        self.act_for(context, Action::Node(NodeAction::RequestRenewal(id))).await
+    }
+
     /// Begins a rotation. The leader does the rest. Gives its ID.
     pub async fn rotate_root(
         &self,

@@ -98,17 +98,6 @@ impl Manager {
         Ok(Reenrolled { node: node.id, until_secs, token })
     }
 
-    /// Asks a node to rotate its key and certificate. Returns once the request is committed; the
-    /// node has a new certificate when `State::is_to_renew` is false for it again.
-    pub async fn request_renewal(
-        &self,
-        context: RequestContext,
-        reference: &str,
-    ) -> Result<Changed, CallError> {
-        let id = self.read().await?.state.find_node(reference)?.id;
-        self.act_for(context, Action::Node(NodeAction::RequestRenewal(id))).await
-    }
-
     /// Ends the token that the reference names.
     pub async fn revoke_token(
         &self,

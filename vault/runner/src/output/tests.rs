@@ -56,7 +56,7 @@ fn the_oldest_lines_are_dropped_and_counted() {
     assert_eq!(texts(ring.tail(9)), ["cccc", "dddd", "eeee"]);
     assert_eq!(texts(ring.tail(1)), ["eeee"]);
     assert_eq!(texts(ring.tail(0)), Vec::<String>::new());
-    assert_eq!((ring.dropped_bytes(), ring.next_position()), (8, 5));
+    assert_eq!((ring.dropped_bytes, ring.next_position()), (8, 5));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn floods_stay_within_the_bound() {
         let unfinished = ring.stderr.bytes.len();
         assert!(kept <= bytes_max && unfinished <= 100);
         let lines: usize = ring.tail(usize::MAX).map(|line| line.bytes.len()).sum();
-        let seen = u64::try_from(lines + unfinished).unwrap() + ring.dropped_bytes();
+        let seen = lines + unfinished + ring.dropped_bytes;
         assert_eq!(seen, 100 * letters);
     }
 }
@@ -96,5 +96,5 @@ fn a_bound_of_nothing_still_keeps_the_last_piece() {
     let mut ring = OutputRing::new(RingLimits { bytes_max: 0, line_bytes_max: 0 });
     ring.push(Stream::Stdout, 1, b"abc\n");
     assert_eq!(texts(ring.tail(9)), ["c"]);
-    assert_eq!(ring.dropped_bytes(), 2);
+    assert_eq!(ring.dropped_bytes, 2);
 }

@@ -8,7 +8,7 @@ use super::*;
 const LAST: u64 = 10_000;
 
 /// Healthy voters numbered from 1. The first one leads.
-fn roster(voters: u8) -> Roster {
+fn view(voters: u8) -> MembershipView {
     let record = |n: u8| Recorded {
         raft_id: n.into(),
         id: NodeId::from_entropy([n; 17]),
@@ -26,7 +26,7 @@ fn roster(voters: u8) -> Roster {
         matched: Some(LAST),
     };
     let members = records.iter().map(member).collect();
-    Roster {
+    MembershipView {
         leader: 1,
         last_index: LAST,
         membership_index: LAST,
@@ -45,109 +45,109 @@ fn waiting_for(name: &str) -> Obstacle {
     Obstacle::Voters(vec![name.to_owned()])
 }
 
-fn change(roster: &Roster, at: usize, change: SeatChange) -> MembershipStep {
-    ChangeSeat(roster.records[at].id, roster.records[at].raft_id, change)
+fn change(view: &MembershipView, at: usize, change: SeatChange) -> MembershipStep {
+    ChangeSeat(view.records[at].id, view.records[at].raft_id, change)
 }
 
 #[test]
 fn a_settled_cluster_needs_no_step() {
-    let roster = roster(3);
-    assert_eq!(roster.steps(), []);
-    assert!(roster.records.iter().all(|record| roster.role_obstacle(record).is_none()));
+    let view = view(3);
+    assert_eq!(view.steps(), []);
+    assert!(view.records.iter().all(|record| view.role_obstacle(record).is_none()));
 }
 
 #[test]
 fn a_new_manager_learns_and_catches_up_before_voting() {
-    let mut roster = roster(2);
-    let learner = Member { is_voter: false, ..roster.members.pop().unwrap() };
-    assert_eq!(roster.steps(), [AddLearner(roster.records[1].clone())]);
-    roster.members.push(Member { matched: Some(LAST - 1), ..learner.clone() });
-    assert_eq!(roster.steps(), [], "it has not flushed the entry that names it");
-    assert_eq!(roster.role_obstacle(&roster.records[1]), Some(Obstacle::Behind(1)));
-    roster.members[1] = learner;
-    assert_eq!(roster.steps(), [SetVoters([1, 2].into())]);
+    let mut view = view(2);
+    let learner = Member { is_voter: false, ..view.members.pop().unwrap() };
+    assert_eq!(view.steps(), [AddLearner(view.records[1].clone())]);
+    view.members.push(Member { matched: Some(LAST - 1), ..learner.clone() });
+    assert_eq!(view.steps(), [], "it has not flushed the entry that names it");
+    assert_eq!(view.role_obstacle(&view.records[1]), Some(Obstacle::Behind(1)));
+    view.members[1] = learner;
+    assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
 
 #[test]
 fn a_node_without_a_peer_key_is_not_added() {
-    let mut roster = roster(2);
-    roster.members.pop();
-    roster.records[1].seat = Seat::default();
-    assert_eq!(roster.steps(), []);
-    assert_eq!(roster.role_obstacle(&roster.records[1]), Some(Obstacle::NotAdmitted));
+    let mut view = view(2);
+    view.members.pop();
+    view.records[1].seat = Seat::default();
+    assert_eq!(view.steps(), []);
+    assert_eq!(view.role_obstacle(&view.records[1]), Some(Obstacle::NotAdmitted));
 }
 
 #[test]
 fn a_promotion_waits_for_every_voter_but_a_removal_does_not() {
-    let mut roster = roster(4);
-    roster.members[3].is_voter = false;
-    stop(&mut roster.members[2]);
-    assert_eq!(roster.steps(), []);
-    assert_eq!(roster.role_obstacle(&roster.records[3]), Some(waiting_for("m3")));
-    roster.records[2].seat.demotion = Some(Demotion::Started);
-    assert_eq!(roster.steps(), [SetVoters([1, 2].into())]);
+    let mut view = view(4);
+    view.members[3].is_voter = false;
+    stop(&mut view.members[2]);
+    assert_eq!(view.steps(), []);
+    assert_eq!(view.role_obstacle(&view.records[3]), Some(waiting_for("m3")));
+    view.records[2].seat.demotion = Some(Demotion::Started);
+    assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
 
 #[test]
 fn a_demotion_finishes_only_after_leaving_the_membership() {
-    let mut roster = roster(2);
-    roster.records[1].seat.demotion = Some(Demotion::Requested);
-    assert_eq!(roster.steps(), [change(&roster, 1, SeatChange::StartDemotion)]);
-    roster.records[1].seat.demotion = Some(Demotion::Started);
-    assert_eq!(roster.steps(), [SetVoters([1].into())]);
-    roster.members[1].is_voter = false;
-    assert_eq!(roster.steps(), [RemoveLearner(2)]);
-    roster.members.pop();
-    assert_eq!(roster.steps(), [change(&roster, 1, SeatChange::FinishDemotion)]);
+    let mut view = view(2);
+    view.records[1].seat.demotion = Some(Demotion::Requested);
+    assert_eq!(view.steps(), [change(&view, 1, SeatChange::StartDemotion)]);
+    view.records[1].seat.demotion = Some(Demotion::Started);
+    assert_eq!(view.steps(), [SetVoters([1].into())]);
+    view.members[1].is_voter = false;
+    assert_eq!(view.steps(), [RemoveLearner(2)]);
+    view.members.pop();
+    assert_eq!(view.steps(), [change(&view, 1, SeatChange::FinishDemotion)]);
 }
 
 #[test]
 fn a_demotion_waits_while_the_rest_lack_a_majority() {
-    let mut roster = roster(3);
-    roster.records[1].seat.demotion = Some(Demotion::Requested);
-    stop(&mut roster.members[2]);
-    assert_eq!(roster.steps(), []);
-    assert_eq!(roster.role_obstacle(&roster.records[1]), Some(waiting_for("m3")));
+    let mut view = view(3);
+    view.records[1].seat.demotion = Some(Demotion::Requested);
+    stop(&mut view.members[2]);
+    assert_eq!(view.steps(), []);
+    assert_eq!(view.role_obstacle(&view.records[1]), Some(waiting_for("m3")));
 }
 
 #[test]
 fn the_leader_hands_over_only_to_a_voter_that_stays() {
-    let mut roster = roster(2);
-    roster.records[0].seat.demotion = Some(Demotion::Requested);
-    assert_eq!(roster.steps(), [HandOver]);
-    roster.members[1].is_voter = false;
-    stop(&mut roster.members[1]);
-    assert_eq!(roster.steps(), []);
-    assert_eq!(roster.role_obstacle(&roster.records[0]), Some(Obstacle::OnlyVoter));
+    let mut view = view(2);
+    view.records[0].seat.demotion = Some(Demotion::Requested);
+    assert_eq!(view.steps(), [HandOver]);
+    view.members[1].is_voter = false;
+    stop(&mut view.members[1]);
+    assert_eq!(view.steps(), []);
+    assert_eq!(view.role_obstacle(&view.records[0]), Some(Obstacle::OnlyVoter));
 }
 
 #[test]
 fn a_joint_membership_is_completed_first() {
-    let mut roster = roster(3);
-    roster.next_voters = Some([1, 2].into());
-    roster.records[1].seat.demotion = Some(Demotion::Requested);
-    assert_eq!(roster.steps(), [SetVoters([1, 2].into())]);
+    let mut view = view(3);
+    view.next_voters = Some([1, 2].into());
+    view.records[1].seat.demotion = Some(Demotion::Requested);
+    assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
 
 #[test]
 fn a_new_key_is_confirmed_once_every_voter_flushed_it() {
-    let (mut roster, next) = (roster(3), KeyPin([9; 32]));
-    roster.records[1].seat.next_key = Some(next);
-    assert_eq!(roster.steps(), [UpdateMember(roster.records[1].clone())]);
-    roster.members[1].keys.push(next);
-    assert_eq!(roster.steps(), [change(&roster, 1, SeatChange::ConfirmKey(next))]);
-    stop(&mut roster.members[2]);
-    assert_eq!(roster.steps(), []);
-    assert_eq!(roster.key_obstacle(&roster.records[1]), Some(waiting_for("m3")));
+    let (mut view, next) = (view(3), KeyPin([9; 32]));
+    view.records[1].seat.next_key = Some(next);
+    assert_eq!(view.steps(), [UpdateMember(view.records[1].clone())]);
+    view.members[1].keys.push(next);
+    assert_eq!(view.steps(), [change(&view, 1, SeatChange::ConfirmKey(next))]);
+    stop(&mut view.members[2]);
+    assert_eq!(view.steps(), []);
+    assert_eq!(view.key_obstacle(&view.records[1]), Some(waiting_for("m3")));
 }
 
 #[test]
 fn a_removal_is_seen_once_its_entry_is_flushed() {
-    let mut roster = roster(2);
-    roster.records[1].seat.unseen_removal = Some(LAST);
-    assert_eq!(roster.steps(), [change(&roster, 1, SeatChange::SeeRemoval(LAST))]);
-    stop(&mut roster.members[1]);
-    assert_eq!(roster.steps(), []);
+    let mut view = view(2);
+    view.records[1].seat.unseen_removal = Some(LAST);
+    assert_eq!(view.steps(), [change(&view, 1, SeatChange::SeeRemoval(LAST))]);
+    stop(&mut view.members[1]);
+    assert_eq!(view.steps(), []);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use coffer_core::id::NodeId;
 use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
-use coffer_core::node::membership::{Member, Obstacle, Roster, has_majority};
+use coffer_core::node::membership::{Member, MembershipView, Obstacle, has_majority};
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
 use coffer_raft::Standing;
@@ -21,7 +21,7 @@ use crate::client;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Combines Raft's membership with the records.
-pub fn roster(standing: &Standing, state: &State) -> Roster {
+pub fn membership_view(standing: &Standing, state: &State) -> MembershipView {
     let members = standing.members.iter().map(|member| Member {
         raft_id: member.raft_id,
         addr: member.addr.clone(),
@@ -32,7 +32,7 @@ pub fn roster(standing: &Standing, state: &State) -> Roster {
         matched: member.matched,
     });
     let staying = standing.members.iter().filter(|member| member.is_voter && !member.is_going);
-    Roster {
+    MembershipView {
         leader: standing.leader.unwrap_or_default(),
         last_index: standing.last_index,
         membership_index: standing.membership_index,
@@ -52,8 +52,9 @@ impl Manager {
     /// Returns why a node does not have its desired role yet, or `None` if it has.
     pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
         let obstacle = |standing: &Standing| {
-            let roster = roster(standing, &self.consensus.view().state);
-            roster.role_obstacle(roster.records.iter().find(|record| record.id == id)?)
+            let membership_view = membership_view(standing, &self.consensus.view().state);
+            membership_view
+                .role_obstacle(membership_view.records.iter().find(|record| record.id == id)?)
         };
         // Whether there is an obstacle is known here. Only the leader knows which.
         obstacle(&self.consensus.standing())?;
