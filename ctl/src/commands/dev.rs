@@ -21,7 +21,7 @@ use place::Place;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
     #[error(
-        "cofferd is neither beside coffer nor in PATH; build it with 'cargo build -p coffer-daemon' in the \
+        "cofferd is neither beside coffer nor in PATH; build it with 'cargo build' in the \
          source tree, or put its folder into PATH"
     )]
     NoDaemon,

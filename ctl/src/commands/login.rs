@@ -51,7 +51,7 @@ enum LoginError {
         "the context '{0}' is there, with another API root. To replace it, add '--name {0}'; to keep it, give another name"
     )]
     Taken(String),
-    #[error("this manager is too old for OIDC: upgrade it, or log in with an SSH key")]
+    #[error("the manager named no OIDC provider: log in with an SSH key")]
     NoOidc,
 }
 

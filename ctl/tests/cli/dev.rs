@@ -103,5 +103,5 @@ fn a_daemon_that_was_not_built_is_said_with_what_to_do() {
     command.env("PATH", scratch.path("run"));
     let run = run(command, b"");
     assert_eq!(run.code, Some(1));
-    assert!(run.stderr.contains("build it with 'cargo build -p coffer-daemon'"), "{}", run.stderr);
+    assert!(run.stderr.contains("build it with 'cargo build'"), "{}", run.stderr);
 }

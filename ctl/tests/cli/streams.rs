@@ -185,8 +185,8 @@ fn the_last_records_are_a_table_or_a_template() {
 }
 
 #[test]
-fn a_daemon_that_knows_no_checkpoints_does_not_pass_for_having_checked_them() {
-    let text = "this cofferd is too old to verify the audit log: upgrade it\n";
+fn an_empty_response_does_not_pass_verification() {
+    let text = "cofferd returned no result, so nothing was verified\n";
     assert_eq!(Fake::start().run(&["audit", "verify", "--since", "line"], b""), failed("", text));
 }
 

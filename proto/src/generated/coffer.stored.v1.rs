@@ -2072,7 +2072,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -2106,9 +2106,6 @@ pub mod snapshot_record {
         Revoked(super::Revoked),
         #[prost(message, tag = "13")]
         Driver(super::Driver),
-        /// Nobody is bound but by the records that follow. Without it, both built-in groups are developers and operators over `*`.
-        #[prost(message, tag = "14")]
-        Policy(super::Blank),
         #[prost(string, tag = "15")]
         Group(::prost::alloc::string::String),
         #[prost(message, tag = "16")]

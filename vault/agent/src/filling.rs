@@ -30,7 +30,7 @@ pub struct Here {
 pub enum FillError {
     #[error(transparent)]
     Template(#[from] TemplateError),
-    #[error("the managers say too little of the task to fill in templates: upgrade them")]
+    #[error("cannot fill in templates: the task's service ID or labels are missing or invalid")]
     Unknown,
     #[error("what a template gives for a {class} has less than {end} bytes")]
     Long { class: Class, end: usize },

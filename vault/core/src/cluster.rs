@@ -156,7 +156,7 @@ impl Cluster {
         let next = self.roots.change.as_ref().and_then(|change| self.root(change.generation));
         let keys = root.into_iter().chain(next).filter_map(|root| {
             let context = Self::root_seal_context(self.id, root.generation);
-            Some((SealedAt::root(root.generation), context, root.key?))
+            Some((SealedAt::Root(root.generation), context, root.key?))
         });
         let others = Kind::OWN.into_iter().filter(|kind| *kind != Kind::RootKey);
         let others = others.filter_map(|kind| {
@@ -306,11 +306,11 @@ mod tests {
         };
         let one = |kind| (SealedAt::Own(kind), kind, 1);
         let tokens = [one(Kind::WorkerToken), one(Kind::ManagerToken)];
-        let still = cluster(None);
-        assert_eq!(places(&still), [&[one(Kind::RootKey)][..], &tokens].concat());
+        let (still, first) = (cluster(None), (SealedAt::Root(Generation(1)), Kind::RootKey, 1));
+        assert_eq!(places(&still), [&[first][..], &tokens].concat());
         let mut changing = cluster(Some((Manner::Careful, Phase::Trusting)));
         let next = (SealedAt::Root(NEW), Kind::RootKey, 2);
-        assert_eq!(places(&changing), [&[one(Kind::RootKey), next][..], &tokens].concat());
+        assert_eq!(places(&changing), [&[first, next][..], &tokens].concat());
         for (generation, nonce) in [(1, Some(0)), (2, Some(9)), (3, None)] {
             let generation = Generation(generation);
             assert_eq!(changing.root(generation).and_then(|root| Some(root.key?.nonce[0])), nonce);

@@ -81,7 +81,7 @@ fn known_to(version: &str) -> String {
     if version.is_empty() { String::new() } else { format!(" of cofferd {version}") }
 }
 
-/// A level as it is stored: the first one is not written, so that older bytes mean the same.
+/// Encodes the first level, which nearly every command has, as the field's default.
 fn level_to(level: Level) -> u32 {
     if level == Level::FIRST { 0 } else { level.0 }
 }

@@ -1,4 +1,4 @@
-//! Consensus: openraft over our log, our snapshots and our types. Nothing outside this module names it.
+//! Consensus: openraft over our log, our snapshots and our types. Nothing outside this crate names it.
 
 pub mod adopt;
 mod codec;

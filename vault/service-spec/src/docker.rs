@@ -61,7 +61,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
 }
 
 /// Swarm's word for how far an update is.
-pub fn update_state(update: &Update) -> &'static str {
+pub(crate) fn update_state(update: &Update) -> &'static str {
     match (update.cause, update.progress) {
         (Cause::Rollback, Progress::Going) => "rollback_started",
         (Cause::Rollback, Progress::Paused) => "rollback_paused",

@@ -138,14 +138,6 @@ impl<'a> Given<'a> {
         fields.iter().map(label).collect()
     }
 
-    /// Whether what stands here says nothing, or what the other one says, too.
-    pub fn says_no_more_than(&self, other: Self) -> bool {
-        let is_same = |(name, value): (&String, &Value)| {
-            is_nothing(value) || other.field(name) == Some(value)
-        };
-        self.fields.iter().all(is_same)
-    }
-
     /// Refuses what is asked for and not done. What says nothing may stand there.
     pub fn only(&self, known: &[&str]) -> Result<(), GivenError> {
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));

@@ -1,4 +1,4 @@
-//! Specifications to messages and back. What goes without saying is not written, so that older bytes mean the same.
+//! Converts specifications to messages and back. Defaults are omitted.
 
 use std::sync::Arc;
 
@@ -162,7 +162,7 @@ fn image_from(image: spec::Image) -> Result<Image, MessageError> {
     Ok(Image { reference, entrypoint, user, options })
 }
 
-pub fn grant_to(grant: &Grant) -> spec::Grant {
+pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
     spec::Grant {
         secret: grant.object.to_string(),
         class: u32::from(!grant.class.is_secret()),
@@ -177,7 +177,7 @@ pub fn grant_to(grant: &Grant) -> spec::Grant {
     }
 }
 
-pub fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
+pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
     let variable = Some(grant.variable).filter(|name| !name.is_empty());
     Ok(Grant {
         class: of_number(&[Class::Secret, Class::Config], "the kind of a grant", grant.class)?,

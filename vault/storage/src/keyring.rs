@@ -124,7 +124,11 @@ impl Keyring {
     }
 
     /// The same keys, with another one for an epoch.
-    pub fn with_other(&self, epoch: Epoch, key: &[u8; KEY_BYTES]) -> Result<Self, GuardError> {
+    pub(crate) fn with_other(
+        &self,
+        epoch: Epoch,
+        key: &[u8; KEY_BYTES],
+    ) -> Result<Self, GuardError> {
         self.with_key(epoch, |bytes| bytes.copy_from_slice(key))
     }
 

@@ -62,7 +62,7 @@ pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8];
 }
 
 /// Seals a body into the bytes of a file. The nonce must be random.
-pub fn seal_file(
+pub(crate) fn seal_file(
     form: Form,
     key: &[u8; 32],
     nonce: [u8; NONCE_BYTES],
@@ -94,7 +94,7 @@ fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8
 }
 
 /// Opens the bytes of a file. `name` is for the error.
-pub fn open_file(
+pub(crate) fn open_file(
     name: &'static str,
     form: Form,
     key: &[u8; 32],

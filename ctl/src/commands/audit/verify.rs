@@ -26,7 +26,7 @@ pub(super) async fn verify(
     }
     let answer = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
     if answer.logs.is_empty() && answer.problems.is_empty() {
-        return Err(Failure::new("this cofferd is too old to verify the audit log: upgrade it"));
+        return Err(Failure::new("cofferd returned no result, so nothing was verified"));
     }
     for log in &answer.logs {
         let fields = json!({

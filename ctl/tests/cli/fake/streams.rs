@@ -48,7 +48,6 @@ impl Audit for Answers {
         answer(sent(records.map(|one| v1::AuditAnswer { answer: Some(one) }).collect(), true))
     }
 
-    /// As an older daemon's answer reads.
     async fn verify(&self, _: Request<v1::VerifyAuditRequest>) -> Answer<v1::VerifyAuditResponse> {
         answer(v1::VerifyAuditResponse::default())
     }

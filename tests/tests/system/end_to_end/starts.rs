@@ -23,7 +23,7 @@ fn taken(directory: &Path) -> u64 {
     entries.map(of_entry).sum()
 }
 
-/// Gives each segment in a directory its full size on the disk, as older versions left them.
+/// Gives each segment in a directory its full size on the disk, as a copy that does not keep holes would.
 fn fill(directory: &Path) {
     for file in fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
         if file.is_dir() {

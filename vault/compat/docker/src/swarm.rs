@@ -249,8 +249,8 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> An
         root.ask(backend).await?;
     }
     if force_rotate.is_some() {
-        // The rotation has begun, whatever comes of this. Managers of an older version keep no count: their clients count
-        // from 0 each time, and that rotates, too.
+        // The rotation has begun, so a failure here must not fail the call. A lost count does no
+        // harm: a client adds one to the stored count, and that starts a rotation either way.
         let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
         Change::Set(counted).ask(backend, false).await.ok();
     }

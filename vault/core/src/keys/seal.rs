@@ -41,17 +41,10 @@ pub struct KeyDigest(pub [u8; 32]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealedAt {
     Version(Class, ObjectId, u32),
-    /// One of the cluster's own; the key of the first root, if it is a root's.
+    /// One of the cluster's own values, other than a root's key.
     Own(Kind),
-    /// The key of a later root.
+    /// The key of a root.
     Root(Generation),
-}
-
-impl SealedAt {
-    /// The key of a root. That of the first is named as it was before there were others.
-    pub fn root(generation: Generation) -> Self {
-        if generation == Generation(1) { Self::Own(Kind::RootKey) } else { Self::Root(generation) }
-    }
 }
 
 /// A value in the clear. Has no Debug, Clone or comparison, on purpose.

@@ -11,9 +11,7 @@ pub enum ChangeError {
         "{class} {name} would stay with version {version}, where it was pinned: take it anew with --{class}-rm {name} --{class}-add {name}"
     )]
     StaysPinned { class: Class, name: SecretName, version: VersionRef },
-    #[error(
-        "a job cannot become an endless service: remove it, and create the service. If you did not ask for that, upgrade coffer"
-    )]
+    #[error("a job cannot become an endless service: remove it, and create the service")]
     EndlessJob,
     #[error(
         "the label coffer.volume is reserved for volumes, which run no program of their own: use 'coffer volume create', 'update' or 'rm'"

@@ -23,8 +23,16 @@ use crate::state::request::RequestId;
 use crate::time::Timestamp;
 
 /// The parts of a state, as a snapshot brings them back one by one.
-#[derive(Default)]
 pub struct Restoring(State);
+
+/// Starts without any rights: a snapshot lists them all.
+impl Default for Restoring {
+    fn default() -> Self {
+        let mut parts = Self(State::default());
+        *parts.policy() = Policy::empty();
+        parts
+    }
+}
 
 impl Restoring {
     /// The state's bookkeeping.

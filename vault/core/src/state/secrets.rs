@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_pki::rotation::Generation;
-
 use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
 use crate::id::ObjectId;
@@ -397,10 +395,9 @@ impl State {
                 let mut cluster = Cluster::clone(cluster);
                 let own = match what {
                     // Another root may be in use by now: its key stays.
-                    SealedAt::Own(Kind::RootKey) => cluster.root_key_mut(Generation(1)),
                     SealedAt::Root(generation) => cluster.root_key_mut(generation),
+                    SealedAt::Own(Kind::RootKey) | SealedAt::Version(..) => None,
                     SealedAt::Own(kind) => cluster.sealed_mut(kind),
-                    SealedAt::Version(..) => None,
                 };
                 if let Some(own) = own.filter(|own| own.epoch < sealed.epoch) {
                     *own = sealed;

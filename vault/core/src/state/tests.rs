@@ -483,6 +483,11 @@ fn labels_change_only_for_who_has_seen_the_last_change() {
     assert_eq!(state.secrets().get(id(5)).unwrap().labels, labels);
 }
 
+/// Lists the cluster's own sealed values, as a key rotation does.
+fn own_values(state: &State) -> Vec<SealedAt> {
+    state.cluster().unwrap().own().map(|(what, ..)| what).collect()
+}
+
 // Case 33.
 #[test]
 fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
@@ -495,8 +500,8 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
     let version = SealedAt::Version(Class::Secret, id(5), 1);
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     state.run(3, at(30, reseal(version, 2)));
-    for kind in Kind::OWN {
-        state.run(4, at(30, reseal(SealedAt::Own(kind), 2)));
+    for what in own_values(&state) {
+        state.run(4, at(30, reseal(what, 2)));
     }
     assert_eq!(state.sealed_before(Epoch(2)), 0);
     state.run(5, at(30, reseal(version, 1)));

@@ -22,16 +22,15 @@ use super::common::{sealed_from, sealed_to};
 use super::{CodecError, needed};
 pub(super) use trust::{issuer_from, restore_session};
 
-/// A policy in a snapshot: nothing if it is the one that older snapshots mean.
+/// Returns the whole policy, so that no stored right depends on a default in the code.
 pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     let groups = policy.groups().map(|name| Record::Group(name.to_string()));
     let identities = policy.identities().map(|one| Record::Identity(identity_to(one)));
     let bindings = policy.bindings().map(|one| Record::Binding(binding_to(one)));
-    let all = [Record::Policy(stored::Blank {})].into_iter().chain(groups).chain(identities);
+    let all = groups.chain(identities);
     let requests = policy.requests().map(|one| Record::AccessRequest(requests::request_to(one)));
     let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
-    let all = all.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index);
-    (*policy != Policy::default()).then_some(all).into_iter().flatten()
+    all.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index)
 }
 
 pub(super) fn step_to(step: &Step) -> stored::AccessStep {

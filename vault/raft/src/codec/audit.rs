@@ -26,7 +26,7 @@ pub(super) fn publish_from(one: stored::AuditManager) -> Result<Step, CodecError
     Ok(Step::Publish { node, keep_secs: one.keep_secs, reports })
 }
 
-/// Nothing while there is nothing to say: a cluster of an earlier level keeps its bytes.
+/// Returns `None` until the cluster has an audit key or a head.
 pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
     let chain = |chain: &Chain| report_to(&Report { chain: *chain, earlier: Head::default() });
     let managers = heads.managers.iter().map(|(node, one)| stored::AuditManager {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{Policy, SubjectName};
+use coffer_core::access::SubjectName;
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::feature::Level;
@@ -147,7 +147,6 @@ pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), Codec
             let id = id.map_err(|_| CodecError::Range { field: "request" })?;
             state.request(RequestId(id), outcome_from(request.outcome)?);
         }
-        Record::Policy(_) => *state.policy() = Policy::empty(),
         Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
         Record::Identity(one) => state.policy().put_identity(access::identity_from(one)?),
         Record::Binding(one) => state.policy().put_binding(access::binding_from(one)?),
@@ -163,10 +162,7 @@ pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), Codec
 fn restore_start(start: &stored::SnapshotStart, state: &mut Restoring) -> Result<(), CodecError> {
     let clock = Timestamp::from_nanos(start.clock);
     state.clock(start.index, clock, Epoch(start.epoch));
-    // Written before they were there, they are those of no rotation.
-    let wanted = start.wanted_epoch.max(start.epoch);
-    let oldest = if start.oldest_epoch == 0 { 1 } else { start.oldest_epoch };
-    state.epochs(Epoch(wanted), Epoch(oldest));
+    state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));
     let since = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
         key_after_loss: since(start.key_after_loss),

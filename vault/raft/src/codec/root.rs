@@ -44,12 +44,12 @@ const REFUSALS: [(RootRefusal, u32); 9] = [
     (RootRefusal::NoKey, 9),
 ];
 
-/// A generation of a root; what was written before there were later ones is the first.
+/// Decodes the generation of a root. An absent field means the first.
 pub(super) fn generation_from(stored: u32) -> Generation {
     Generation(stored.max(1))
 }
 
-/// The first is not written, so that older bytes mean the same.
+/// Encodes the first generation as the field's default, which takes no space.
 pub(super) fn generation_to(Generation(generation): Generation) -> u32 {
     if generation == 1 { 0 } else { generation }
 }

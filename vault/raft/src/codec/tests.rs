@@ -176,7 +176,7 @@ fn actions() -> Vec<(&'static str, Action)> {
     };
     let resealed = vec![
         Resealed { what: SealedAt::Version(Class::Secret, id, 1), sealed: sealed(9) },
-        Resealed { what: SealedAt::Own(Kind::RootKey), sealed: sealed(10) },
+        Resealed { what: SealedAt::Own(Kind::ManagerToken), sealed: sealed(10) },
     ];
     let report = TaskReport { task, status: status(), held: None, seen: 0 };
     let changes = vec![
@@ -427,12 +427,7 @@ fn state() -> State {
 fn a_state_comes_back_from_its_records() {
     let state = state();
     let mut restoring = Restoring::default();
-    let start = stored::SnapshotStart {
-        clock: state.clock().nanos(),
-        index: state.index(),
-        epoch: state.epoch().0,
-        ..stored::SnapshotStart::default()
-    };
+    let start = start_of(&state);
     let records: Vec<_> = records_of(&state).collect();
     let all = [stored::snapshot_record::Record::Start(start)].into_iter().chain(records);
     let mut bytes = Vec::new();

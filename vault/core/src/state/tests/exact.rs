@@ -85,7 +85,7 @@ fn a_value_under_the_same_key_is_not_replaced() {
     let mut state = with_secret();
     let other = || Sealed { nonce: [7; 24], ..sealed() };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
-    for what in [version, SealedAt::Own(Kind::RootKey)] {
+    for what in [version, SealedAt::Root(coffer_pki::rotation::Generation(1))] {
         state.run(
             9,
             at(40, Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: other() }]))),
@@ -236,6 +236,7 @@ fn a_state_put_together_from_its_parts_is_the_same() {
     parts.clock(state.index(), state.clock(), state.epoch());
     parts.epochs(state.wanted_epoch(), state.oldest_epoch());
     parts.pending_actions(state.key_in_use().1, state.pending_actions());
+    *parts.policy() = state.policy().clone();
     state.removed_nodes().for_each(|(id, end_secs)| parts.removed_node(id, end_secs));
     state.tokens().iter().for_each(|token| parts.token(Token::clone(token)));
     state.issued().revoked().for_each(|(serial, one)| parts.revoked(serial.to_vec(), one));

@@ -353,11 +353,9 @@ fn a_rotation_is_wanted_once_and_old_epochs_go_when_nothing_needs_them() {
     assert_eq!(state.wanted_epoch(), Epoch(2), "one at a time");
     state.run(9, at(23, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(1), "the tokens are still under the old key");
-    let reseal = |kind| Resealed {
-        what: SealedAt::Own(kind),
-        sealed: Sealed { epoch: Epoch(2), ..sealed() },
-    };
-    state.run(10, at(24, Action::Keys(KeysAction::Reseal(Kind::OWN.map(reseal).into()))));
+    let reseal = |what| Resealed { what, sealed: Sealed { epoch: Epoch(2), ..sealed() } };
+    let all = own_values(&state).into_iter().map(reseal).collect();
+    state.run(10, at(24, Action::Keys(KeysAction::Reseal(all))));
     state.run(11, at(25, Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))));
     assert_eq!(state.oldest_epoch(), Epoch(2));
 }
