@@ -38,17 +38,24 @@ fn the_show_goes_the_whole_way_and_leaves_nothing() {
     let scratch = installed(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
     let run = run(dev(&scratch, &["--exit"]), b"");
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{}", run.stdout);
-    for part in [
+    let mut parts = vec![
         "   $ coffer swarm init\n   Swarm initialized: current node (",
         "   $ echo 'hello from coffer ",
         "first-service.1.tttttttttttt@host    | hello from coffer ",
-        "   $ echo 'hello again from coffer ",
-        "| coffer secret rotate first-secret -\n   first-secret version 2\n",
-        "   $ coffer service logs --tail 2 first-service\n   \
-         first-service.1.tttttttttttt@host    | hello again from coffer ",
-        "@host    | (the task now sleeps)\n",
         "\nStopped. Nothing of it is left.\n",
-    ] {
+    ];
+    if fs::File::options().read(true).write(true).open("/dev/fuse").is_ok() {
+        parts.extend([
+            "   $ echo 'hello again from coffer ",
+            "| coffer secret rotate first-secret -\n   first-secret version 2\n",
+            "   $ coffer service logs --tail 2 first-service\n   \
+             first-service.1.tttttttttttt@host    | hello again from coffer ",
+            "@host    | (the task now sleeps)\n",
+        ]);
+    } else {
+        parts.push("(/dev/fuse cannot be opened here");
+    }
+    for part in parts {
         assert!(run.stdout.contains(part), "{part:?} in {}", run.stdout);
     }
     assert_eq!(leftovers(&scratch), 0);

@@ -81,7 +81,7 @@ fn listing_them(node: &Node, ids: &[String; 2]) {
 
 fn reading_them_in_a_task(node: &Node) {
     let script = format!(
-        "ls /run/secrets; cat /run/secrets/by-file; echo; cat /run/secrets/pw; echo; stat -c %a /run/secrets/pw; \
+        "ls /run/secrets; cat /run/secrets/by-file; echo; cat /run/secrets/pw; echo; stat -Lc %a /run/secrets/pw; \
          echo done; exec sleep 1000; : {}",
         node.scratch().name()
     );

@@ -287,9 +287,10 @@ fn a_share_of_a_node_belongs_to_a_binding_whatever_the_first_word_of_its_names()
     let _daemons = (manager.start_cluster(), worker.start());
     cluster::add_worker(&worker, &manager);
     for (name, team) in [("mallory", "prod-shop"), ("alice", "prod-bank")] {
-        // Each task takes more than half of a team's share.
+        // Each task takes more than half of a team's share. Without FUSE, a file costs more.
+        let files = if crate::has_fuse() { 3 } else { 2 };
         let person = developer(name, &manager, team);
-        let grants: Vec<_> = (0..3)
+        let grants: Vec<_> = (0..files)
             .map(|number| {
                 let create = format!("config create {team}-{number} -");
                 person.coffer_reading(&create, &vec![b'x'; 900_000]).succeeded();

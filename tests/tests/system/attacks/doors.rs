@@ -81,6 +81,9 @@ fn a_storm_of_half_open_joins_takes_no_memory_and_no_place() {
 // Case 53.
 #[test]
 fn a_daemon_without_descriptors_serves_again_once_it_has_some() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
     let Some(node) = Node::for_test() else { return };
     let plain = node.cofferd();
     let mut limited = Command::new("prlimit");

@@ -92,6 +92,9 @@ async fn knock_for_ever(addr: SocketAddr) {
 // Cases 22, 50, 52.
 #[test]
 fn strangers_fill_no_manager_and_keep_nobody_out() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
     let Some(nodes) = nodes::<4>() else { return };
     want_descriptors(u64::try_from(2 * HALF_OPEN).unwrap());
     let mut daemons = form(&nodes[..3]);

@@ -5,7 +5,8 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::thread;
 
-use coffer_tests::{Node, cluster, wait_until};
+use coffer_tests::node::is_root;
+use coffer_tests::{Node, cluster, skipped, wait_until};
 
 const SILENT: &str = "(Docker does not answer)";
 
@@ -34,6 +35,9 @@ fn with_engine(node: Node) -> Node {
 
 #[test]
 fn a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers() {
+    if !is_root() {
+        return skipped("needs root, as --runner docker does");
+    }
     let Some(nodes) = cluster::nodes::<2>() else { return };
     let [manager, worker] = nodes.map(with_engine);
     let daemon = manager.start_cluster();

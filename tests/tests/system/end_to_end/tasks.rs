@@ -263,10 +263,10 @@ fn a_task_sees_the_secrets_that_it_was_granted_and_no_others() {
     let (out, _) = node.logs_with("web", "kept");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
-    assert_eq!(
-        texts[..6.min(texts.len())],
-        ["/run:", "secrets", "", "/run/secrets:", "mine", "kept"]
-    );
+    // Without FUSE, files are links into a directory that is switched as a whole.
+    let hidden: &[&str] = if crate::has_fuse() { &[] } else { &["..1", "..data"] };
+    let expected = [&["/run:", "secrets", "", "/run/secrets:"], hidden, &["mine", "kept"]].concat();
+    assert_eq!(texts[..expected.len().min(texts.len())], expected);
     daemon.end();
 }
 

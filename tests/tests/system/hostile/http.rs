@@ -30,6 +30,9 @@ fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn a_client_that_is_gone_leaves_its_place() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let open = || std::fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();

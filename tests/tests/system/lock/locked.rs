@@ -74,7 +74,9 @@ fn a_restarted_manager_serves_nothing_but_its_unlocking() {
     try_unlock(&node, &key).refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).said();
     let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
-    assert!(tried.count() >= 5, "those from before it was open are there, too: {audit}");
+    // Three wrong keys, the right one, and at least one try as another user.
+    let least = 4 + usize::from(is_root());
+    assert!(tried.count() >= least, "those from before it was open are there, too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
     daemon.end();
 }

@@ -34,6 +34,9 @@ impl Held {
 // Cases D39, D44.
 #[test]
 fn tasks_that_run_for_long_take_no_more_and_more() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
     let Some(node) = Node::for_test() else { return };
     let count = std::env::var("COFFER_SOAK_TASKS").ok();
     let count = count.map_or(SHORT_COUNT, |text| text.parse().expect("this is a number of tasks"));

@@ -18,6 +18,10 @@ const VALUES: usize = 3_000;
 
 #[test]
 fn a_manager_behind_a_slow_link_is_told_of_by_all() {
+    // The proxies tell the managers apart by their descriptors.
+    if !crate::can_inspect_daemons() {
+        return;
+    }
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.behind(&own_address()));
     let door = |node: &Node| {
