@@ -14,8 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -115,56 +114,77 @@ struct VolumeRequest {
     opts: Option<BTreeMap<String, String>>,
 }
 
+/// A response: a JSON object with one field, named after the variant.
+#[derive(Serialize)]
+#[serde(rename_all_fields = "PascalCase")]
+enum VolumeResponse {
+    Implements([&'static str; 1]),
+    Capabilities {
+        scope: &'static str,
+    },
+    Volume(VolumeEntry),
+    Volumes(Vec<VolumeEntry>),
+    Mountpoint(PathBuf),
+    /// An empty message means success.
+    Err(String),
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct VolumeEntry {
+    name: String,
+    mountpoint: PathBuf,
+}
+
 async fn answer(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
-    let asked = unix::read(request.into_body()).await.ok();
-    let asked = asked.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-    let answer = told(volumes, engine, &call, &asked).await;
-    // Engines read errors out of this field.
-    let answer =
-        answer.unwrap_or_else(|error| json!({ "Err": coffer_os::error_chain::chain(&error) }));
-    let mut response = Response::new(answer.to_string());
+    let body = unix::read(request.into_body()).await.ok();
+    let request = body.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
+    let result = dispatch(volumes, engine, &call, &request).await;
+    let body =
+        result.unwrap_or_else(|error| VolumeResponse::Err(coffer_os::error_chain::chain(&error)));
+    let mut response = Response::new(serde_json::to_string(&body).expect("volume paths are UTF-8"));
     let kind = hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind);
     response
 }
 
-async fn told(
+async fn dispatch(
     volumes: &Volumes,
     engine: i32,
     call: &str,
-    asked: &VolumeRequest,
-) -> Result<Value, VolumeError> {
-    let name = asked.name.as_str();
-    let volume = |name: &str| {
-        Ok::<_, VolumeError>(json!({ "Name": name, "Mountpoint": volumes.path(name)? }))
+    request: &VolumeRequest,
+) -> Result<VolumeResponse, VolumeError> {
+    let name = request.name.as_str();
+    let entry = |name: &str| {
+        volumes.path(name).map(|mountpoint| VolumeEntry { name: name.to_owned(), mountpoint })
     };
+    let success = VolumeResponse::Err(String::new());
     match call {
-        "Plugin.Activate" => Ok(json!({ "Implements": ["VolumeDriver"] })),
-        "VolumeDriver.Capabilities" => Ok(json!({ "Capabilities": { "Scope": "local" } })),
-        // What it has, a service says.
-        "VolumeDriver.Create" => match &asked.opts {
+        "Plugin.Activate" => Ok(VolumeResponse::Implements(["VolumeDriver"])),
+        "VolumeDriver.Capabilities" => Ok(VolumeResponse::Capabilities { scope: "local" }),
+        // A volume's contents are defined in Coffer, never by the engine's options.
+        "VolumeDriver.Create" => match &request.opts {
             Some(options) if !options.is_empty() => Err(VolumeError::Options),
-            _ => volumes.create(name).map(|()| json!({ "Err": "" })),
+            _ => volumes.create(name).map(|()| success),
         },
-        "VolumeDriver.Get" => Ok(json!({ "Volume": volume(name)?, "Err": "" })),
-        "VolumeDriver.Path" => volume(name),
+        "VolumeDriver.Get" => entry(name).map(VolumeResponse::Volume),
+        "VolumeDriver.Path" => volumes.path(name).map(VolumeResponse::Mountpoint),
         "VolumeDriver.List" => {
-            let all =
-                volumes.names().iter().map(|name| volume(name)).collect::<Result<Vec<_>, _>>();
-            Ok(json!({ "Volumes": all?, "Err": "" }))
+            let all: Result<_, _> = volumes.names().iter().map(|name| entry(name)).collect();
+            all.map(VolumeResponse::Volumes)
         }
         "VolumeDriver.Mount" => {
-            let place = volumes.mount(name, engine).await?;
+            let mountpoint = volumes.mount(name, engine).await?;
             volumes.changed.notify_one();
-            Ok(json!({ "Mountpoint": place, "Err": "" }))
+            Ok(VolumeResponse::Mountpoint(mountpoint))
         }
-        // The next container may come at any moment.
+        // The volume stays mounted, because another container may start at any moment.
         "VolumeDriver.Unmount" => {
             volumes.changed.notify_one();
-            Ok(json!({ "Err": "" }))
+            Ok(success)
         }
-        "VolumeDriver.Remove" => volumes.remove(name).map(|()| json!({ "Err": "" })),
+        "VolumeDriver.Remove" => volumes.remove(name).map(|()| success),
         _ => Err(VolumeError::Call(call.to_owned())),
     }
 }
