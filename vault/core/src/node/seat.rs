@@ -1,7 +1,7 @@
 //! A manager's seat: the part of its node record that Raft's membership is brought in line with.
 //!
-//! The record holds what is wanted, and the membership holds what is in force. `view` decides the
-//! steps from one to the other.
+//! The record holds what is wanted, and the membership holds what is in force. The `membership`
+//! module decides the steps from one to the other.
 
 use crate::node::key_pin::KeyPin;
 

@@ -88,7 +88,7 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     try_steps(membership_view(&standing, &view.state), || consensus.heartbeat_round(), take).await
 }
 
-/// Tries the membership view's steps in order until one succeeds.
+/// Tries the possible membership changes in order until one succeeds.
 async fn try_steps<Round, Taken>(
     mut membership_view: MembershipView,
     heartbeat_round: impl Fn() -> Round,
