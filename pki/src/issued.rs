@@ -159,7 +159,7 @@ impl Record {
         bytes
     }
 
-    /// The record's bytes: `docs/formats.md`.
+    /// The record's bytes: `docs/reference/formats.md`.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.body();
         bytes.extend_from_slice(&self.chain.0);

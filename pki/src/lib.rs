@@ -1,4 +1,4 @@
-//! Identity: keys, certificates of the root and of nodes, requests for them, join tokens. `docs/formats.md` has every byte.
+//! Identity: keys, certificates of the root and of nodes, requests for them, join tokens. `docs/reference/formats.md` has every byte.
 //!
 //! Pure: no I/O, no clock; all that ends up in a certificate is an argument, and randomness comes in as
 //! a handed-in source.

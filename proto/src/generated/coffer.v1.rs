@@ -3661,7 +3661,7 @@ pub mod policy_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Policy files: `docs/access.md` has their lines.
+    /// Policy files: `docs/how-to/access.md` has their lines.
     #[derive(Debug, Clone)]
     pub struct PolicyClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3847,7 +3847,7 @@ pub mod policy_server {
             request: tonic::Request<super::ReachRequest>,
         ) -> std::result::Result<tonic::Response<super::ReachResponse>, tonic::Status>;
     }
-    /// Policy files: `docs/access.md` has their lines.
+    /// Policy files: `docs/how-to/access.md` has their lines.
     #[derive(Debug)]
     pub struct PolicyServer<T> {
         inner: Arc<T>,

@@ -1,4 +1,4 @@
-//! One audit record, and its bytes (`docs/formats.md`, "Audit").
+//! One audit record, and its bytes (`docs/reference/formats.md`, "Audit").
 
 use std::sync::Arc;
 

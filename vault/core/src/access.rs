@@ -1,4 +1,4 @@
-//! Who may do what (`docs/access.md`). A binding gives a role over some names; `Rights` is the one decision. Which rights a command
+//! Who may do what (`docs/how-to/access.md`). A binding gives a role over some names; `Rights` is the one decision. Which rights a command
 //! needs stands in `state/rights`, which a call needs in `calls`.
 
 mod approval;

@@ -371,7 +371,7 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("manager {name} lets in client certificates without an extended key usage: {shown}{more}"),
-            "issue them again with extendedKeyUsage=clientAuth (docs/docker.md): until then a server's certificate of the same CA could be used, too",
+            "issue them again with extendedKeyUsage=clientAuth (docs/how-to/docker.md): until then a server's certificate of the same CA could be used, too",
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! Every bound of the product, in one place, each with its reason. `docs/limits.md` has those that users meet.
+//! Every bound of the product, in one place, each with its reason. `docs/reference/limits.md` has those that users meet.
 
 use std::time::Duration;
 
@@ -496,7 +496,7 @@ pub const MANAGERS_TOLD_MAX: usize = 64;
 mod tests {
     use super::*;
 
-    const TOLD: &str = include_str!("../../../docs/limits.md");
+    const TOLD: &str = include_str!("../../../docs/reference/limits.md");
 
     #[test]
     fn the_documentation_tells_what_holds() {

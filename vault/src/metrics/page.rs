@@ -1,4 +1,4 @@
-//! The page of metrics: what this node knows, in numbers. `docs/monitoring.md` lists every one of them.
+//! The page of metrics: what this node knows, in numbers. `docs/how-to/monitoring.md` lists every one of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

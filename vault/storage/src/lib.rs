@@ -1,5 +1,5 @@
 //! What a manager keeps in its state directory: keys, the log, snapshots. Every byte of it stands in
-//! `docs/formats.md`.
+//! `docs/reference/formats.md`.
 
 pub mod diskkey;
 pub mod folder;

@@ -1,6 +1,6 @@
 //! The log on disk: segments of sealed, chained batches, one writer, one flush for all that waited.
 //!
-//! `docs/formats.md` has the bytes and the rule that tells a torn tail from damage. What an entry means
+//! `docs/reference/formats.md` has the bytes and the rule that tells a torn tail from damage. What an entry means
 //! is not known here.
 
 mod error;

@@ -18,7 +18,7 @@ use crate::attacks::doors::kib;
 
 const MEMORY_BUDGET: usize = 128 * MIB;
 const TASK_DATA_MEMORY: usize = 32 * MIB;
-/// As `docs/limits.md` states it.
+/// As `docs/reference/limits.md` states it.
 const DAEMON_BYTES_MAX: usize = 512 * MIB + 2 * MEMORY_BUDGET + TASK_DATA_MEMORY;
 /// Calls that the attacker keeps open on each manager, of each kind.
 const CALLS_AT_ONCE: usize = 4;

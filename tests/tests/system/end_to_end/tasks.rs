@@ -222,7 +222,7 @@ fn a_command_that_is_not_there_is_told_in_the_list_of_tasks() {
     daemon.end();
 }
 
-/// What `docs/tasks.md` says to do for a command at port 80.
+/// What `docs/how-to/tasks.md` says to do for a command at port 80.
 #[test]
 fn a_command_listens_on_the_low_ports_that_its_node_opens_and_on_no_others() {
     let Some(node) = Node::for_test() else { return };

@@ -75,7 +75,7 @@ fn engine() -> Option<Engine> {
 
 /// The part of the documentation about these suites.
 fn documented() -> String {
-    let text = fs::read_to_string(binaries::source_tree().join("docs/docker.md")).unwrap();
+    let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
     let (_, part) = text.split_once("## docker-py's own tests").expect("it is told");
     part.split("\n## ").next().unwrap().to_owned()
 }
@@ -119,8 +119,8 @@ fn docker_pys_own_suites_fail_only_where_the_documentation_says() {
     let (unlisted, mended) = (&failed - &listed, &listed - &failing);
     assert!(
         unlisted.is_empty() && mended.is_empty(),
-        "fail here alone, and are not in docs/docker.md: {unlisted:#?}\nare listed, and do not: {mended:#?}"
+        "fail here alone, and are not in docs/how-to/docker.md: {unlisted:#?}\nare listed, and do not: {mended:#?}"
     );
-    assert!(part.contains(&own.score()), "docs/docker.md does not say {}", own.score());
+    assert!(part.contains(&own.score()), "docs/how-to/docker.md does not say {}", own.score());
     daemon.end();
 }

@@ -122,7 +122,7 @@ fn an_existing_docker_swarm_reads_secrets_as_its_guide_says() {
     let Some(machines) = Machines::for_test() else { return };
     machines.found_swarm();
     let daemons: Vec<Daemon<'_>> = machines.all.iter().map(|(_, node)| node.start()).collect();
-    let guide = binaries::source_tree().join("docs/docker-swarm.md");
+    let guide = binaries::source_tree().join("docs/how-to/docker-swarm.md");
     let (lines, _) = read(&fs::read_to_string(guide).unwrap());
     assert!(lines.len() > 10, "{lines:?}");
     for typed in &lines {

@@ -36,7 +36,7 @@ const PACKAGES: [&str; 20] = [
 
 /// The file and the lines of the part about Compose. The image is one that is here, and needs no network.
 fn documented() -> (String, String) {
-    let text = fs::read_to_string(binaries::source_tree().join("docs/docker.md")).unwrap();
+    let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
     let (_, part) = text.split_once("## Plain Compose").expect("it is told");
     let mut blocks = part.split("```").skip(1).step_by(2);
     let file = blocks.next().and_then(|block| block.strip_prefix("yaml\n")).expect("a file");

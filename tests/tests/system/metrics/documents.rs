@@ -1,4 +1,4 @@
-//! `docs/monitoring.md`, the dashboard and the alerts name what is served, all of it, and nothing else.
+//! `docs/how-to/monitoring.md`, the dashboard and the alerts name what is served, all of it, and nothing else.
 
 use std::collections::BTreeSet;
 use std::fs;

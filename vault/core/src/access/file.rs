@@ -1,4 +1,4 @@
-//! Policy files (`docs/access.md`): one fact a line, and `can` and `cannot` lines that test them. Nothing here knows a cluster;
+//! Policy files (`docs/how-to/access.md`): one fact a line, and `can` and `cannot` lines that test them. Nothing here knows a cluster;
 //! `state/policy_file` compares a file with one.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A manager's heads as one signed line, to be kept elsewhere (`docs/formats.md`, "Checkpoints").
+//! A manager's heads as one signed line, to be kept elsewhere (`docs/reference/formats.md`, "Checkpoints").
 
 use coffer_pki::ed25519;
 use data_encoding::HEXLOWER;

@@ -1,7 +1,7 @@
 //! Sealing of values: the one place where a plain value becomes a sealed one, and back.
 //!
 //! XChaCha20-Poly1305 with random 24-byte nonces. Each sealed value is bound to its place: cluster, kind,
-//! object, version and epoch (`docs/formats.md`, "Sealed values"). Which key belongs to an epoch is the
+//! object, version and epoch (`docs/reference/formats.md`, "Sealed values"). Which key belongs to an epoch is the
 //! shell's to know.
 
 use std::iter::repeat_n;

@@ -7,7 +7,7 @@ use crate::limits::NETWORK_NAME_BYTES_MAX;
 pub const NETWORK_LABEL: &str = "coffer.network";
 
 /// What to do about services that must reach each other across nodes.
-pub const ACROSS_NODES: &str = "place them on one node with a constraint, or keep a Docker Swarm for its networks and let it read secrets from Coffer: see docs/docker-swarm.md";
+pub const ACROSS_NODES: &str = "place them on one node with a constraint, or keep a Docker Swarm for its networks and let it read secrets from Coffer: see docs/how-to/docker-swarm.md";
 
 /// Those that every engine has.
 const PREDEFINED: [&str; 4] = ["bridge", "default", "host", "none"];
