@@ -9,6 +9,7 @@ mod container;
 mod container_values;
 mod duration;
 mod external;
+mod groups;
 mod import;
 mod join;
 mod login;
@@ -93,7 +94,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Manage the swarm: the cluster of this node
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "cluster")]
     Swarm(SwarmCommand),
     /// Manage secrets: values for tasks, and for people with the right to read them
     #[command(subcommand)]
@@ -177,7 +178,26 @@ pub(crate) enum Command {
     },
     /// Show the version
     #[command(after_help = "Example:\n  coffer version")]
-    Version,
+    Version(JsonArgs),
+}
+
+/// The `--format` flag of commands that print either text or JSON.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct JsonArgs {
+    /// Format output: 'json'
+    #[arg(long, hide_possible_values = true)]
+    format: Option<OutputFormat>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum OutputFormat {
+    Json,
+}
+
+impl JsonArgs {
+    pub(crate) fn is_json(self) -> bool {
+        self.format == Some(OutputFormat::Json)
+    }
 }
 
 /// Shells that are helped.
@@ -392,7 +412,8 @@ fn parse_filter(text: &str) -> Result<(String, String), FormError> {
 
 /// All that can be typed, with its help.
 pub(crate) fn command() -> clap::Command {
-    let command = Cli::command().mut_subcommand("config", value::speak_of_configs);
+    let command = groups::group_commands(Cli::command());
+    let command = command.mut_subcommand("config", value::speak_of_configs);
     let command = command.mut_subcommand("service", refused::name_what_is_not_done);
     let command = command.mut_subcommand("service", service::hide_defaults_of_updates);
     let command = command.mut_subcommand("swarm", refused::name_what_swarms_do_not);

@@ -29,6 +29,7 @@ pub(crate) mod status;
 pub(crate) mod swarm;
 pub(crate) mod tasks;
 mod token;
+mod version;
 pub(crate) mod versioned;
 mod volume;
 
@@ -82,9 +83,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
             completion::complete(&host, &typed).await
         }
         Command::Man { directory } => man::write(&directory),
-        Command::Version => {
-            Ok(out::line(format_args!("Client:\n Version:  {}", env!("CARGO_PKG_VERSION")))?)
-        }
+        Command::Version(format) => version::show(choice, format).await,
     }
 }
 
@@ -126,8 +125,8 @@ async fn swarm_command(host: &Host, command: SwarmCommand) -> Result<(), Failure
         SwarmCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
             token::run(host, command).await
         }
-        SwarmCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, .. }) => {
-            swarm::join_token(host, &role.unwrap_or_default(), rotate, quiet).await
+        SwarmCommand::JoinToken(JoinTokenArgs { quiet, rotate, role, format, .. }) => {
+            swarm::join_token(host, &role.unwrap_or_default(), rotate, quiet, format).await
         }
         SwarmCommand::Update(args) => swarm::update(host, args).await,
         SwarmCommand::UnlockKey { quiet, rotate } => lock::unlock_key(host, rotate, quiet).await,

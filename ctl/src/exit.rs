@@ -7,7 +7,7 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Command;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::session::LoginEnded;
 use crate::{args, out};
@@ -91,14 +91,15 @@ pub(crate) fn all(errors: Vec<impl Error>) -> Result<(), Failure> {
 pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     let Err(Failure { text, code }) = result else { return ExitCode::SUCCESS };
     if let Some(text) = text {
-        out::error_line(text);
+        out::failure(&text);
     }
     ExitCode::from(code)
 }
 
 /// Help and version are a success, and so is a group of commands that is named alone, which shows
 /// what is in it; what does not parse is shown with its usage.
-pub(crate) fn usage(error: &clap::Error) -> ExitCode {
+pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
+    suggest_read(&mut error);
     let text = error.render().to_string();
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return show(text),
@@ -107,7 +108,7 @@ pub(crate) fn usage(error: &clap::Error) -> ExitCode {
         }
         _ => {}
     }
-    out::error_line(refusal(&text, &typed_command().render_usage().to_string()));
+    out::failure(&refusal(&text, &typed_command().render_usage().to_string()));
     ExitCode::from(CODE_USAGE)
 }
 
@@ -129,6 +130,21 @@ fn refusal(text: &str, usage: &str) -> String {
     let what = lines.collect::<Vec<_>>().join("\n");
     let what = NUMBERS.iter().fold(what, |what, (rusts, plain)| what.replace(rusts, plain));
     format!("{}\n\n{}\n\nFor more information, try '--help'.", what.trim_end(), usage.trim_end())
+}
+
+/// Suggests the command that reads an object when the user typed another tool's verb for that. Clap
+/// compares spellings, so it would suggest `edit` for `get`.
+fn suggest_read(error: &mut clap::Error) {
+    let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
+        return;
+    };
+    let parent = typed_command();
+    let exists = |name: &&str| parent.find_subcommand(name).is_some();
+    if matches!(verb.as_str(), "get" | "show" | "cat" | "view")
+        && let Some(name) = ["read", "inspect"].into_iter().find(exists)
+    {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name.to_owned()));
+    }
 }
 
 fn show(text: String) -> ExitCode {

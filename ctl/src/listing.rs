@@ -3,8 +3,11 @@
 use serde_json::{Map, Value};
 
 use crate::client::Labels;
-use crate::table;
+use crate::commands::service::short_id;
+use crate::exit::Failure;
+use crate::page::Page;
 use crate::template::{Facts, Template, TemplateError};
+use crate::{out, table};
 
 /// One column of a list.
 pub(crate) struct Column {
@@ -14,16 +17,21 @@ pub(crate) struct Column {
     pub(crate) header: &'static str,
     /// Whether the plain table shows it.
     pub(crate) is_shown: bool,
+    /// Whether a narrow terminal may show only the start of each cell.
+    is_abbreviated: bool,
 }
+
+/// The ID column of objects that commands also accept by a prefix of their ID.
+pub(crate) const ID_COLUMN: Column = Column { is_abbreviated: true, ..shown("ID", "ID") };
 
 /// A column of the plain table.
 pub(crate) const fn shown(field: &'static str, header: &'static str) -> Column {
-    Column { field, header, is_shown: true }
+    Column { field, header, is_shown: true, is_abbreviated: false }
 }
 
 /// A column for templates only.
 pub(crate) const fn hidden(field: &'static str, header: &'static str) -> Column {
-    Column { field, header, is_shown: false }
+    Column { field, header, is_shown: false, is_abbreviated: false }
 }
 
 /// One row: a cell for each column, and what `.Label` looks into.
@@ -68,10 +76,24 @@ impl Format {
 }
 
 impl Listing {
+    /// Prints the list. On a terminal, the default table is colored and fitted to the width.
+    pub(crate) fn print(&self, format: &Format) -> Result<(), Failure> {
+        let mut page = Page::for_stdout();
+        let Some(width) = page.width().filter(|_| *format == Format::Table) else {
+            return Ok(out::text(self.render(format)?)?);
+        };
+        let mut rows = self.table(false);
+        if self.columns[0].is_abbreviated && !table::fits(&rows, width) {
+            rows = self.table(true);
+        }
+        table::append(&mut page, &rows);
+        Ok(page.print()?)
+    }
+
     /// The whole list as text.
     pub(crate) fn render(&self, format: &Format) -> Result<String, TemplateError> {
         match format {
-            Format::Table => Ok(self.table()),
+            Format::Table => Ok(table::layout(&self.table(false))),
             Format::Ids => Ok(self
                 .rows
                 .iter()
@@ -83,7 +105,7 @@ impl Listing {
         }
     }
 
-    fn table(&self) -> String {
+    fn table(&self, short_ids: bool) -> Vec<Vec<String>> {
         let visible = |cells: Vec<String>| -> Vec<String> {
             let pairs = cells.into_iter().zip(self.columns);
             pairs.filter(|(_, column)| column.is_shown).map(|(cell, _)| cell).collect()
@@ -92,11 +114,11 @@ impl Listing {
         let rows = self.rows.iter().map(|row| {
             let mut cells = row.cells.clone();
             if let Some(id) = cells.first_mut() {
-                id.push_str(row.mark);
+                *id = if short_ids { short_id(id) } else { id.clone() } + row.mark;
             }
             visible(cells)
         });
-        table::layout(&std::iter::once(visible(header)).chain(rows).collect::<Vec<_>>())
+        std::iter::once(visible(header)).chain(rows).collect()
     }
 
     fn lines(&self, template: &Template) -> Result<String, TemplateError> {

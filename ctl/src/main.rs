@@ -23,9 +23,11 @@ mod lines;
 mod listing;
 mod natural;
 mod out;
+mod page;
 mod password;
 mod plaintext;
 mod private_file;
+mod progress;
 mod prompt;
 mod session;
 mod signals;
@@ -40,7 +42,7 @@ use crate::exit::Failure;
 fn main() -> ExitCode {
     let (command, choice) = match args::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
-        Err(error) => return exit::usage(&error),
+        Err(error) => return exit::usage(error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     exit::report(match runtime {

@@ -1,5 +1,5 @@
-//! Standard output and standard error are written here, so that a closed pipe is met in one place, and no text that somebody
-//! else wrote drives the terminal. Files and pipes get every byte as it is.
+//! All writes to standard output and standard error. This module handles closed pipes, and keeps
+//! untrusted text from controlling the terminal. Files and pipes get every byte unchanged.
 
 use std::fmt::{self, Display};
 use std::fs::File;
@@ -8,16 +8,20 @@ use std::os::fd::AsFd as _;
 use std::thread;
 
 use coffer_pki::client::is_shown;
+use console::Term;
 use rustix::event::{PollFd, PollFlags};
 use tokio::sync::oneshot;
 
+use crate::page::{Page, Tone};
+use crate::progress;
+
 /// Writes one line to standard output.
 pub(crate) fn line(text: impl Display) -> io::Result<()> {
-    write(&mut io::stdout().lock(), format_args!("{text}\n"))
+    write(&mut io::stdout(), format_args!("{text}\n"))
 }
 
-/// Writes one line of a command that changes something. It goes on if nobody reads any more: with half of what was asked for
-/// done, and no word of it, everybody would be worse off.
+/// Writes one line for a command that changes something. A closed pipe is ignored, because stopping
+/// would silently leave the change half done.
 pub(crate) fn progress(text: impl Display) -> io::Result<()> {
     match line(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -25,41 +29,60 @@ pub(crate) fn progress(text: impl Display) -> io::Result<()> {
     }
 }
 
-/// Runs a command that only shows something, for as long as somebody reads it: what it waits for may never come.
+/// Runs a read-only command until it finishes or its output is closed. Otherwise it could wait
+/// forever for something to print.
 pub(crate) async fn while_read<E>(shown: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     tokio::select! {
-        // What is there comes first.
+        // Print the available output before checking for a closed pipe.
         biased;
         shown = shown => shown,
         () = abandoned() => Ok(()),
     }
 }
 
-/// Done once nobody reads standard output any more; never for a file.
+/// Completes when the reader of standard output closes it. Never completes for a file.
 async fn abandoned() {
-    let (tell, told) = oneshot::channel();
-    // The runtime could wait for it itself only with a pipe that does not block, and others may write to this one.
+    let (sender, closed) = oneshot::channel();
+    // Polling on the runtime would require a non-blocking pipe, but other processes may share it.
     thread::spawn(move || {
         let stdout = io::stdout();
-        // Nothing is asked for: an end is told all the same.
+        // `poll` reports a hangup even if no events are requested.
         let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
         if rustix::event::poll(&mut polled, None).is_ok() {
-            tell.send(()).ok();
+            sender.send(()).ok();
         }
     });
-    if told.await.is_err() {
+    if closed.await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Writes a text that brings its own line ends.
+/// Writes text to standard output without adding a newline.
 pub(crate) fn text(text: impl Display) -> io::Result<()> {
-    let mut stdout = io::stdout().lock();
+    let mut stdout = io::stdout();
     write(&mut stdout, text)?;
     stdout.flush()
 }
 
-/// Standard output past the buffer of the standard library, which nobody would wipe. Not for a terminal.
+/// Writes a page, which has already removed the control characters from its text.
+pub(crate) fn page(to: &mut impl Write, page: &Page) -> io::Result<()> {
+    progress::suspend(|| to.write_all(page.as_str().as_bytes()))
+}
+
+/// Writes an error message to standard error. On a terminal, its first line is red.
+pub(crate) fn failure(text: &str) {
+    let mut first = Page::for_stream(&Term::stderr());
+    if first.width().is_none() {
+        return error_line(text);
+    }
+    let mut lines = text.lines();
+    first.line(Tone::Bad, lines.next().unwrap_or_default());
+    page(&mut io::stderr(), &first).ok();
+    lines.for_each(error_line);
+}
+
+/// Returns standard output without the standard library's buffer, which is never wiped. Control
+/// characters are not filtered, so do not use it for a terminal.
 pub(crate) fn unbuffered() -> io::Result<File> {
     io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
@@ -71,10 +94,10 @@ pub(crate) fn log_line(to_stderr: bool, prefix: &str, bytes: &[u8]) -> io::Resul
     if !is_terminal {
         return raw_line(to_stderr, prefix, bytes);
     }
-    raw_line(to_stderr, prefix, with_colours_alone(&String::from_utf8_lossy(bytes)).as_bytes())
+    raw_line(to_stderr, prefix, keep_only_colors(&String::from_utf8_lossy(bytes)).as_bytes())
 }
 
-/// Writes bytes as they are, and a line end, to standard output or standard error.
+/// Writes unfiltered bytes and a newline to standard output or standard error.
 pub(crate) fn raw_line(to_stderr: bool, prefix: &str, bytes: &[u8]) -> io::Result<()> {
     let whole = [prefix.as_bytes(), bytes, b"\n"].concat();
     if to_stderr {
@@ -84,25 +107,28 @@ pub(crate) fn raw_line(to_stderr: bool, prefix: &str, bytes: &[u8]) -> io::Resul
     }
 }
 
-/// Writes one line to standard error. Nobody can be told when that fails.
+/// Writes one line to standard error. A failure is ignored, since it cannot be reported.
 pub(crate) fn error_line(text: impl Display) {
-    write(&mut io::stderr().lock(), format_args!("{text}\n")).ok();
+    write(&mut io::stderr(), format_args!("{text}\n")).ok();
 }
 
-/// Writes a text to standard error without a line end, for a prompt.
+/// Writes a prompt to standard error, without a newline.
 pub(crate) fn prompt(text: &str) {
-    let mut stderr = io::stderr().lock();
+    let mut stderr = io::stderr();
     write(&mut stderr, text).and_then(|()| stderr.flush()).ok();
 }
 
+/// Writes text, filtered if `to` is a terminal. The stream must not be locked: the progress display
+/// redraws from another thread, which takes its own lock first.
 fn write(to: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<()> {
     if to.is_terminal() {
-        return fmt::write(&mut Screen(to), format_args!("{text}")).map_err(io::Error::other);
+        let print = || fmt::write(&mut Screen(to), format_args!("{text}"));
+        return progress::suspend(print).map_err(io::Error::other);
     }
     write!(to, "{text}")
 }
 
-/// A terminal: what would drive it, or turn the direction of its text, is a space there.
+/// A terminal writer that replaces control and text-direction characters with spaces.
 struct Screen<W>(W);
 
 fn is_harmless(letter: char) -> bool {
@@ -110,7 +136,7 @@ fn is_harmless(letter: char) -> bool {
 }
 
 impl<W: Write> fmt::Write for Screen<W> {
-    /// Copies nothing: it may be a key.
+    /// Writes without copying, because the text may be a key.
     fn write_str(&mut self, text: &str) -> fmt::Result {
         let is_hidden = |letter| !is_harmless(letter);
         let write_part = |part: &str| {
@@ -122,23 +148,23 @@ impl<W: Write> fmt::Write for Screen<W> {
     }
 }
 
-/// A line for a terminal that keeps its colours, and nothing else that drives one.
-fn with_colours_alone(line: &str) -> String {
+/// Removes a line's control sequences, except those that set colors.
+fn keep_only_colors(line: &str) -> String {
     let harmless = |letter| if is_harmless(letter) { letter } else { ' ' };
     let mut parts = line.split('\u{1b}');
     let mut shown: String = parts.next().unwrap_or_default().chars().map(harmless).collect();
     for part in parts {
         let numbers = |letter: char| letter.is_ascii_digit() || letter == ';';
         let code = part.strip_prefix('[').map(|rest| rest.trim_start_matches(numbers));
-        let is_colour = code.is_some_and(|end| end.starts_with('m'));
-        shown.push(if is_colour { '\u{1b}' } else { ' ' });
+        let is_color = code.is_some_and(|end| end.starts_with('m'));
+        shown.push(if is_color { '\u{1b}' } else { ' ' });
         shown.extend(part.chars().map(harmless));
     }
-    // The next line is somebody else's.
+    // Reset the colors, since the next line may come from another task.
     if shown.contains('\u{1b}') { shown + "\u{1b}[0m" } else { shown }
 }
 
-/// What would break a line, drive the terminal or turn the direction of text is shown as spaces.
+/// Replaces line breaks, control characters and text-direction characters with spaces.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|letter| if is_shown(letter) { letter } else { ' ' }).collect()
 }
@@ -150,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_wrote_drives_no_terminal() {
+    fn untrusted_text_cannot_control_the_terminal() {
         for (text, expected) in [
             ("a\tb\n", "a\tb\n"),
             ("\u{1b}[2Ja\u{9b}31m\r", " [2Ja 31m "),
@@ -164,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn a_log_keeps_its_colours_alone() {
+    fn logs_keep_only_color_sequences() {
         for (line, expected) in [
             ("a\tplain\rone", "a\tplain one"),
             ("\u{1b}[1;31mred\u{1b}[0m", "\u{1b}[1;31mred\u{1b}[0m\u{1b}[0m"),
             ("\u{1b}[2J\u{1b}]0;title\u{7}\u{1b}", " [2J ]0;title  "),
         ] {
-            assert_eq!(with_colours_alone(line), expected, "{line:?}");
+            assert_eq!(keep_only_colors(line), expected, "{line:?}");
         }
     }
 }

@@ -1,38 +1,145 @@
-//! Lays out lists in columns: ten wide or more, three spaces between, the last as long as it is.
+//! Table layout. A pipe gets Docker's layout, and a terminal gets one that fits its width.
+
+use console::measure_text_width;
 
 use crate::out::printable;
+use crate::page::{Page, Tone, wrap};
 
-const WIDTH_MIN: usize = 10;
-const GAP: usize = 3;
+/// The minimum width of a column in Docker's layout, including the gap.
+const DOCKER_WIDTH_MIN: usize = 10;
+const DOCKER_GAP: usize = 3;
+const GAP: usize = 2;
 
-/// Lays out rows of cells, one line each. A row may end early.
+/// Lays out rows as Docker does, one line each. A row may have fewer cells than the others.
 pub(crate) fn layout(rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<String>> =
-        rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
-    let widths = widths(&rows);
-    rows.iter().map(|row| line(row, &widths)).collect()
-}
-
-fn widths(rows: &[Vec<String>]) -> Vec<usize> {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let longest = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max()
+    let rows = sanitize(rows);
+    let widths = widths(&rows, |cell| DOCKER_WIDTH_MIN.max(cell.chars().count() + DOCKER_GAP));
+    let line = |row: &Vec<String>| {
+        let Some((last, others)) = row.split_last() else { return "\n".to_owned() };
+        let padded: Vec<_> =
+            others.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        format!("{}{last}\n", padded.concat())
     };
-    (0..columns).map(|column| WIDTH_MIN.max(longest(column).unwrap_or(0) + GAP)).collect()
+    rows.iter().map(line).collect()
 }
 
-fn line(row: &[String], widths: &[usize]) -> String {
-    let last = row.len().saturating_sub(1);
-    let cells = row.iter().zip(widths).enumerate();
-    let padded = cells.map(
-        |(column, (cell, width))| {
-            if column == last { cell.clone() } else { format!("{cell:<width$}") }
+/// Appends a table whose first row is the header. All rows must have the same number of cells.
+///
+/// Nothing is cut off. A table that is too wide first loses its empty columns, then wraps its
+/// cells, and as a last resort becomes a list with one field on each line.
+pub(crate) fn append(page: &mut Page, rows: &[Vec<String>]) {
+    let Some(width) = page.width() else {
+        return layout(rows).lines().for_each(|line| page.line(Tone::Plain, line));
+    };
+    let mut rows = sanitize(rows);
+    if !fits(&rows, width) && rows.len() > 1 {
+        let used = widths(&rows[1..], str::len);
+        for row in &mut rows {
+            let mut used = used.iter();
+            row.retain(|_| used.next() != Some(&0));
+        }
+    }
+    let Some((header, body)) = rows.split_first() else { return };
+    let Some(widths) = shrink(&rows, width) else { return append_list(page, header, body) };
+    append_row(page, header, &widths, |_| Tone::Heading);
+    for row in body {
+        append_row(page, row, &widths, |column| tone(&header[column], &row[column]));
+    }
+}
+
+/// Returns whether a table fits a terminal without wrapping.
+pub(crate) fn fits(rows: &[Vec<String>], width: usize) -> bool {
+    total(&widths(rows, measure_text_width)) <= width
+}
+
+fn sanitize(rows: &[Vec<String>]) -> Vec<Vec<String>> {
+    rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect()
+}
+
+/// Returns the largest `measure` of a cell in each column.
+fn widths(rows: &[Vec<String>], measure: impl Fn(&str) -> usize) -> Vec<usize> {
+    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
+    let cells = |column: usize| rows.iter().filter_map(move |row| row.get(column));
+    (0..columns).map(|column| cells(column).map(|cell| measure(cell)).max().unwrap_or(0)).collect()
+}
+
+fn total(widths: &[usize]) -> usize {
+    widths.iter().sum::<usize>() + GAP * widths.len().saturating_sub(1)
+}
+
+/// Narrows columns until the table fits. Returns `None` if a word would have to be split.
+fn shrink(rows: &[Vec<String>], width: usize) -> Option<Vec<usize>> {
+    let minimums = widths(rows, |cell| cell.split(' ').map(measure_text_width).max().unwrap_or(0));
+    let body = widths(&rows[1..], measure_text_width);
+    let mut widths = widths(rows, measure_text_width);
+    while total(&widths) > width {
+        // Wrapping the header costs one line, but wrapping a cell can cost one for each row.
+        let priority = |&column: &usize| (Some(&widths[column]) > body.get(column), widths[column]);
+        let candidates = (0..widths.len()).filter(|&column| widths[column] > minimums[column]);
+        let column = candidates.max_by_key(priority)?;
+        widths[column] -= 1;
+    }
+    Some(widths)
+}
+
+fn append_row(page: &mut Page, row: &[String], widths: &[usize], tone: impl Fn(usize) -> Tone) {
+    let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| wrap(cell, *width)).collect();
+    for line in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
+        let mut padding = 0;
+        for (column, cell) in cells.iter().enumerate() {
+            let text = cell.get(line).map_or("", String::as_str);
+            if !text.is_empty() {
+                page.span(Tone::Plain, &" ".repeat(std::mem::take(&mut padding)));
+                page.span(tone(column), text);
+            }
+            padding += widths[column].saturating_sub(measure_text_width(text)) + GAP;
+        }
+        page.line(Tone::Plain, "");
+    }
+}
+
+fn append_list(page: &mut Page, header: &[String], body: &[Vec<String>]) {
+    let width = header.iter().map(String::len).max().unwrap_or(0) + GAP;
+    for (number, row) in body.iter().enumerate() {
+        if number > 0 {
+            page.line(Tone::Plain, "");
+        }
+        for (name, cell) in header.iter().zip(row).filter(|(_, cell)| !cell.is_empty()) {
+            page.entry(tone(name, cell), &format!("{name:<width$}"), cell);
+        }
+    }
+}
+
+/// Colors only the columns that hold a state, so that a secret named `failed` stays plain.
+fn tone(header: &str, cell: &str) -> Tone {
+    let word = cell.split([' ', ':', ',']).next().unwrap_or_default().to_lowercase();
+    match header {
+        "ERROR" => Tone::Bad,
+        "REPLICAS" | "NODES" => match word.split_once('/') {
+            Some((ready, desired)) if ready == desired => Tone::Good,
+            Some(_) => Tone::Warning,
+            None => Tone::Plain,
         },
-    );
-    padded.collect::<String>() + "\n"
+        "STATUS" | "MANAGER STATUS" | "AVAILABILITY" | "CURRENT STATE" | "RESULT" | "ACCESS"
+        | "CERT" => state_tone(&word),
+        _ => Tone::Plain,
+    }
 }
 
-/// Cuts a text to so many characters; what is cut ends in an ellipsis.
+fn state_tone(state: &str) -> Tone {
+    match state {
+        "ready" | "active" | "leader" | "reachable" | "running" | "complete" | "approved"
+        | "created" => Tone::Good,
+        "pause" | "drain" | "pending" | "preparing" | "starting" | "unknown" | "suspended" => {
+            Tone::Warning
+        }
+        "down" | "unreachable" | "failed" | "rejected" | "orphaned" | "refused" | "denied"
+        | "expired" => Tone::Bad,
+        _ => Tone::Plain,
+    }
+}
+
+/// Truncates text to `max` characters, the last of which is then an ellipsis.
 pub(crate) fn ellipsis(text: &str, max: usize) -> String {
     if text.chars().count() > max {
         text.chars().take(max.saturating_sub(1)).chain(['\u{2026}']).collect()
@@ -50,23 +157,50 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_ten_wide_or_three_wider_than_their_longest_cell() {
-        let laid = layout(&rows(&[&["ID", "NAME", "AGE"], &["0123456789", "a", "1 second ago"]]));
-        assert_eq!(laid, "ID           NAME      AGE\n0123456789   a         1 second ago\n");
+    fn piped_columns_have_dockers_widths() {
+        let text = layout(&rows(&[&["ID", "NAME", "AGE"], &["0123456789", "a", "1 second ago"]]));
+        assert_eq!(text, "ID           NAME      AGE\n0123456789   a         1 second ago\n");
     }
 
     #[test]
-    fn a_cell_cannot_break_its_line() {
+    fn narrow_terminals_lose_no_content() {
+        let rows = rows(&[&["NAME", "PORTS", "AGE"], &["db-password", "", "2 days ago"]]);
+        for (width, expected) in [
+            (30, "NAME         PORTS  AGE\ndb-password         2 days ago\n"),
+            (29, "NAME         AGE\ndb-password  2 days ago\n"),
+            (20, "NAME         AGE\ndb-password  2 days\n             ago\n"),
+            (16, "NAME  db-password\nAGE   2 days ago\n"),
+        ] {
+            let mut page = Page::for_terminal(width, false);
+            append(&mut page, &rows);
+            assert_eq!(page.as_str(), expected, "{width} columns");
+        }
+    }
+
+    #[test]
+    fn only_state_columns_are_colored() {
+        for (header, cell, expected) in [
+            ("CURRENT STATE", "Failed 2 days ago", Tone::Bad),
+            ("REPLICAS", "1/2", Tone::Warning),
+            ("REPLICAS", "2/2", Tone::Good),
+            ("NAME", "failed", Tone::Plain),
+        ] {
+            assert_eq!(tone(header, cell), expected, "{header}: {cell}");
+        }
+    }
+
+    #[test]
+    fn control_characters_become_spaces() {
         assert_eq!(layout(&rows(&[&["a\nb\u{1b}[31m\u{202e}c"]])), "a b [31m c\n");
     }
 
     #[test]
-    fn an_empty_list_has_no_lines() {
+    fn empty_table_has_no_lines() {
         assert_eq!(layout(&[]), "");
     }
 
     #[test]
-    fn a_long_text_ends_in_an_ellipsis() {
+    fn long_text_ends_in_an_ellipsis() {
         for (text, max, expected) in
             [("abc", 3, "abc"), ("abcd", 3, "ab\u{2026}"), ("", 3, ""), ("abcd", 0, "\u{2026}")]
         {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use coffer_core::access::{Kind, Names, Role, SubjectName, Verb, WordError};
 
 use super::moment::{self, Moment};
-use super::{ListArgs, PolicyCommand, RequestCommand, duration};
+use super::{JsonArgs, ListArgs, PolicyCommand, RequestCommand, duration};
 use trust::TrustCommand;
 
 /// Below the list of commands: the whole way for a newcomer.
@@ -133,7 +133,7 @@ pub(crate) enum AccessCommand {
     Policy(PolicyCommand),
     /// Show what each role may do
     #[command(after_help = "Example:\n  coffer access roles")]
-    Roles,
+    Roles(JsonArgs),
     /// Print the line for people whose SSH key is known: for a new machine, or a new address
     #[command(after_help = "The line is no secret.\n\nExample:\n  coffer access login-line")]
     LoginLine {

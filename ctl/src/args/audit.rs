@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::JsonArgs;
 use super::moment::{self, Moment};
 
 #[derive(Debug, Args)]
@@ -61,7 +62,7 @@ pub(crate) enum AuditCommand {
     },
     /// Print a signed line for each manager. Keep them elsewhere: they show later that nothing was rewritten
     #[command(after_help = "Example:\n  coffer audit checkpoint > checkpoint.txt")]
-    Checkpoint,
+    Checkpoint(JsonArgs),
 }
 
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::JsonArgs;
 use super::external::{ExternalCa, parse_external};
 
 #[derive(Debug, Subcommand)]
@@ -43,6 +44,8 @@ pub(crate) enum BackupCommand {
     #[command(after_help = "Any cofferd does it, also one that is in no cluster.\n\n\
                       Example:\n  coffer backup verify -i key.txt coffer-1.age")]
     Verify {
+        #[command(flatten)]
+        format: JsonArgs,
         #[command(flatten)]
         key: BackupKeyArgs,
         /// The backup; '-' for standard input

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{ListArgs, RootArgs};
+use super::{JsonArgs, ListArgs, RootArgs};
 
 /// The root's certificate is shown, or more is asked for.
 #[derive(Debug, Args)]
@@ -28,13 +28,13 @@ pub(crate) enum CaCommand {
         after_help = "No node of the swarm needs it: the swarm's records decide there. It is for others who believe\n\
                       this root. It holds for a week.\n\nExample:\n  coffer swarm ca crl > crl.pem"
     )]
-    Crl,
+    Crl(JsonArgs),
     /// Show all trusted roots, in PEM: two during a rotation
     #[command(
         after_help = "For others who believe nodes of this swarm. Fetch it again from time to time: a change of the root\n\
                       begins with it.\n\nExample:\n  coffer swarm ca bundle > roots.pem"
     )]
-    Bundle,
+    Bundle(JsonArgs),
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub(crate) struct CaLogArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) before: Option<u64>,
     /// Check that no record was changed, added or removed
-    #[arg(long, conflicts_with_all = ["lines", "before", "quiet", "format"])]
+    #[arg(long, conflicts_with_all = ["lines", "before", "quiet"])]
     pub(crate) verify: bool,
     #[command(flatten)]
     pub(crate) list: ListArgs,

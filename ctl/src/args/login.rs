@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use coffer_core::access::SubjectName;
 
-use super::ListArgs;
 use super::access::RightArgs;
+use super::{JsonArgs, ListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LoginCommand {
@@ -88,6 +88,8 @@ pub(crate) struct CanIArgs {
     /// Answer for another identity or group; needs the right to see access
     #[arg(long = "as", value_name = "SUBJECT", value_parser = SubjectName::parse)]
     pub(crate) subject: Option<SubjectName>,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use coffer_core::access::{Names, Role};
 use coffer_core::id::ObjectId;
 
-use super::{ListArgs, duration};
+use super::{JsonArgs, ListArgs, duration};
 
 const PLAN_HELP: &str = "\
 A policy file has one fact a line. What it does not say is removed:
@@ -100,6 +100,8 @@ pub(crate) enum PolicyCommand {
                       Example:\n  coffer access export > access.policy"
     )]
     Export {
+        #[command(flatten)]
+        format: JsonArgs,
         /// Only the bindings within these names. May be given more than once
         #[arg(long, value_name = "NAMES", value_parser = Names::parse)]
         scope: Vec<Names>,

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::JsonArgs;
 use super::backup::parse_time;
 use super::external::{ExternalCa, parse_external};
 
@@ -12,10 +13,10 @@ use super::external::{ExternalCa, parse_external};
 #[expect(clippy::struct_excessive_bools, reason = "each is one flag of the command line")]
 pub(crate) struct RootArgs {
     /// Rotate the root: make a new one, or take that of --ca-cert and --ca-key
-    #[arg(long, conflicts_with_all = ["abort", "status"])]
+    #[arg(long, conflicts_with_all = ["abort", "status", "format"])]
     pub(crate) rotate: bool,
     /// Abort the current rotation
-    #[arg(long, conflicts_with = "status")]
+    #[arg(long, conflicts_with_all = ["status", "format"])]
     pub(crate) abort: bool,
     /// Show how far the rotation is
     #[arg(long)]
@@ -44,6 +45,8 @@ pub(crate) struct RootArgs {
     /// The old root's key has leaked: stop trusting it immediately, without waiting for all nodes
     #[arg(long, conflicts_with = "wait_for_all")]
     pub(crate) compromised: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 impl RootArgs {

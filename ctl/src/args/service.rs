@@ -11,7 +11,9 @@ use super::moment::{self, Moment};
 use super::settings::SettingArgs;
 use super::word::explained;
 use super::words::{self, Words};
-use super::{FilterArgs, FormError, ListArgs, ReadArgs, TaskListArgs, duration, parse_label};
+use super::{
+    FilterArgs, FormError, JsonArgs, ListArgs, ReadArgs, TaskListArgs, duration, parse_label,
+};
 use crate::environment::{self, EnvFileError};
 use crate::grant::{self, GrantRequest};
 
@@ -317,6 +319,8 @@ pub(crate) struct LogsArgs {
     /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
     #[arg(value_name = "SERVICE")]
     pub(crate) reference: String,
 }

@@ -2,7 +2,7 @@
 
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
 
-use super::{FilterArgs, ListArgs, TaskListArgs};
+use super::{FilterArgs, JsonArgs, ListArgs, TaskListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StackCommand {
@@ -18,7 +18,12 @@ pub(crate) enum StackCommand {
     Deploy(DeployArgs),
     /// Show the final file, after merges and with variables filled in
     #[command(after_help = "Example:\n  coffer stack config -c stack.yml -c production.yml")]
-    Config(ComposeArgs),
+    Config {
+        #[command(flatten)]
+        files: ComposeArgs,
+        #[command(flatten)]
+        format: JsonArgs,
+    },
     /// List stacks
     #[command(visible_alias = "list", after_help = "Example:\n  coffer stack ls")]
     Ls {

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 
-use super::ListArgs;
 use super::backup::parse_time;
+use super::{JsonArgs, ListArgs};
 
 /// A standing token is shown or made anew, or something is done about the others.
 #[derive(Debug, Args)]
@@ -22,6 +22,8 @@ pub(crate) struct JoinTokenArgs {
     /// worker or manager
     #[arg(value_name = "worker|manager", required = true)]
     pub(crate) role: Option<String>,
+    #[command(flatten)]
+    pub(crate) format: JsonArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -61,7 +61,7 @@ pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), F
         AccessCommand::Update(args) => update(host, args).await,
         AccessCommand::Group(command) => group(host, command).await,
         AccessCommand::Rm { names } => remove(host, &names).await,
-        AccessCommand::Roles => Ok(out::text(roles::screen())?),
+        AccessCommand::Roles(format) => Ok(roles::show(format)?),
         AccessCommand::LoginLine { addr, rotate, yes } => {
             login_line(host, addr.unwrap_or_default(), rotate, yes).await
         }

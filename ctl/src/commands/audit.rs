@@ -16,6 +16,7 @@ use crate::client::audit::{Answer, AuditCursor, AuditQuery};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::lines::LineFormat;
+use crate::page::Page;
 use crate::private_file::{self, WriteError};
 use crate::{clock, out};
 
@@ -38,7 +39,7 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         Some(AuditCommand::Verify { since, opens, format }) => {
             return verify::verify(host, opens, &since, format.as_deref()).await;
         }
-        Some(AuditCommand::Checkpoint) => return verify::checkpoint(host).await,
+        Some(AuditCommand::Checkpoint(format)) => return verify::checkpoint(host, format).await,
         None => (args.query, CALLS, ""),
         Some(AuditCommand::Tail(query)) => (query, CALLS, "self"),
         Some(AuditCommand::Opens(query)) => (query, &["opens"][..], "self"),
@@ -128,13 +129,17 @@ async fn show(
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
     let mut answers = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {
-        out::line(record::header())?;
+        record::header(Page::for_stdout()).print()?;
     }
     let (mut shown, mut count) = (Ok(()), 0);
     while let Some(answer) = answers.next().await? {
         match answer {
             Some(Answer::Record(one)) => {
-                out::line(format.render(&record::fields(&one), || record::plain(&one))?)?;
+                if *format == LineFormat::Plain {
+                    record::row(Page::for_stdout(), &one).print()?;
+                } else {
+                    out::line(format.render(&record::fields(&one), String::new)?)?;
+                }
                 count += 1;
             }
             Some(Answer::Notice(text)) => out::error_line(out::printable(&text)),

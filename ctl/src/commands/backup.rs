@@ -10,7 +10,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::args::{BackupCommand, BackupKeyArgs, SaveBackupArgs};
+use crate::args::{BackupCommand, BackupKeyArgs, JsonArgs, SaveBackupArgs};
 use crate::client::{BackupHeader, Client, Restored, SendError};
 use crate::commands::lock;
 use crate::exit::Failure;
@@ -59,7 +59,7 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
         BackupCommand::Inspect { key, format, file } => {
             inspect(host, &key, format.as_deref(), &file).await
         }
-        BackupCommand::Verify { key, file } => verify(host, &key, &file).await,
+        BackupCommand::Verify { key, format, file } => verify(host, &key, format, &file).await,
         BackupCommand::Restore { key, advertise_addr, file } => {
             restore(host, &key, advertise_addr, &file).await
         }
@@ -107,12 +107,20 @@ async fn inspect(
     Ok(out::text(if is_json { document(&header) } else { lines(&header) })?)
 }
 
-async fn verify(host: &Host, key: &BackupKeyArgs, path: &Path) -> Result<(), Failure> {
+async fn verify(
+    host: &Host,
+    key: &BackupKeyArgs,
+    format: JsonArgs,
+    path: &Path,
+) -> Result<(), Failure> {
     let (key, file) = (key::key(key, path)?, open(path)?);
     let client = Client::connect(host).await?;
     say_what_takes_long(&key.passphrase);
     let sent = client.verify_backup(key, file).await;
     let (header, values) = sent.map_err(|error| failure(path, error))?;
+    if format.is_json() {
+        return Ok(out::text(document(&header))?);
+    }
     let text = format!("{}Verified    whole; {values} sealed values opened", lines(&header));
     Ok(out::line(text)?)
 }

@@ -2,12 +2,14 @@
 
 use coffer_proto::v1::{Certificate, VerifyCertificateLogResponse};
 use data_encoding::HEXLOWER;
+use serde_json::json;
 
-use crate::args::{CaArgs, CaCommand, CaLogArgs};
+use crate::args::{CaArgs, CaCommand, CaLogArgs, JsonArgs};
 use crate::client::{Client, Labels};
 use crate::commands::root;
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::lines::LineFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::{human, out};
 
@@ -38,20 +40,32 @@ pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
     };
     let client = Client::connect(host).await?;
     match command {
-        CaCommand::Bundle => Ok(out::text(client.root_status().await?.bundle)?),
-        CaCommand::Crl => Ok(out::text(client.crl().await?)?),
-        CaCommand::Log(CaLogArgs { verify: true, .. }) => {
-            Ok(out::line(verdict(client.verify_certificates().await?)?)?)
+        CaCommand::Bundle(format) => {
+            print_pem("Bundle", &client.root_status().await?.bundle, format)
+        }
+        CaCommand::Crl(format) => print_pem("CRL", &client.crl().await?, format),
+        CaCommand::Log(CaLogArgs { verify: true, list, .. }) => {
+            let format = LineFormat::parse(list.format.as_deref())?;
+            let report = client.verify_certificates().await?;
+            let head = HEXLOWER.encode(&report.head);
+            let fields = json!({ "First": report.first, "Count": report.count, "Head": head });
+            let text = verdict(report)?;
+            Ok(out::line(format.render(&fields, || text)?)?)
         }
         CaCommand::Log(args) => list(&client, &args).await,
     }
+}
+
+/// Prints a PEM document unchanged, or as the only field of a JSON object.
+pub(super) fn print_pem(field: &str, pem: &str, format: JsonArgs) -> Result<(), Failure> {
+    Ok(if format.is_json() { out::line(json!({ field: pem })) } else { out::text(pem) }?)
 }
 
 async fn list(client: &Client, args: &CaLogArgs) -> Result<(), Failure> {
     let format = Format::parse(args.list.format.as_deref(), args.list.quiet)?;
     let certificates = client.certificates(args.lines, args.before).await?;
     let rows = certificates.into_iter().map(row).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
 fn row(certificate: Certificate) -> Row {

@@ -38,7 +38,7 @@ fn list(choice: &Choice, args: &ListArgs) -> Result<(), Failure> {
     };
     let mut rows = vec![row(LOCAL, ["", "", host::DEFAULT].map(str::to_owned))];
     rows.extend(context::names().iter().map(|name| row(name.as_str(), cells(name))));
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
 /// As far as this machine knows: the managers may have ended a login before its time.

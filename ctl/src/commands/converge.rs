@@ -15,6 +15,7 @@ use crate::client::{Client, TaskExt as _};
 use crate::commands::service::ServiceError;
 use crate::exit::Failure;
 use crate::out;
+use crate::progress::ProgressLine;
 use crate::signals::Signals;
 
 /// Waits for the service, or for Ctrl-C.
@@ -34,12 +35,15 @@ pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Resu
 
 async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
     let mut progress = Progress::default();
+    let mut display = ProgressLine::on_stdout();
     let mut since: Option<Instant> = None;
     let mut changes = client.watch_service(service_id).await?;
     let (mut service, mut tasks) = changes.changed().await?;
     loop {
         for line in progress.observe(&service, &tasks).into_iter().filter(|_| !quiet) {
-            out::line(line)?;
+            // On a terminal, only errors and obstacles stay on the screen.
+            let is_transient = line.starts_with("overall progress:") || line.starts_with("verify:");
+            if is_transient { display.show(&line) } else { out::line(line) }?;
         }
         if let Some(paused) = paused(&service) {
             return Err(paused.into());

@@ -13,6 +13,7 @@ use crate::args::DoctorArgs;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
+use crate::page::{Page, Tone};
 
 /// Why the findings are not shown, or end in a no.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,7 +87,11 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
     };
     let mut findings = examine(host.path(), args);
     findings.extend(cluster::ask(host).await);
-    out::text(if is_json { document(&findings) } else { screen(&findings) })?;
+    if is_json {
+        out::text(document(&findings))?;
+    } else {
+        screen(Page::for_stdout(), &findings).print()?;
+    }
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     if is_bad { Err(Failure::said(1)) } else { Ok(()) }
 }
@@ -117,21 +122,20 @@ fn document(findings: &[Finding]) -> String {
     format!("{}\n", json!({ "Healthy": !is_bad, "Findings": all }))
 }
 
-fn screen(findings: &[Finding]) -> String {
-    let lines = findings.iter().map(|one| {
-        let mark = match one.grade {
-            Grade::Fine => "  ",
-            Grade::Poor => "! ",
-            Grade::Bad => "!!",
-            Grade::Unseen => "? ",
+fn screen(mut page: Page, findings: &[Finding]) -> Page {
+    for one in findings {
+        let (mark, tone) = match one.grade {
+            Grade::Fine => ("  ", Tone::Plain),
+            Grade::Poor => ("! ", Tone::Warning),
+            Grade::Bad => ("!!", Tone::Bad),
+            Grade::Unseen => ("? ", Tone::Faint),
         };
-        let line = format!("{mark} {:<14} {}\n", one.what, out::printable(&one.found));
-        if one.cure.is_empty() {
-            return line;
+        page.entry(tone, &format!("{mark} {:<14} ", one.what), &one.found);
+        if !one.cure.is_empty() {
+            page.entry(Tone::Plain, &format!("   {:<14} ", ""), &one.cure);
         }
-        format!("{line}   {:<14} {}\n", "", out::printable(&one.cure))
-    });
-    lines.collect()
+    }
+    page
 }
 
 #[cfg(test)]
@@ -145,9 +149,9 @@ mod tests {
             Finding::bad("clock", "it is\nwrong", "set it"),
             Finding::unseen("socket", "closed"),
         ];
-        let text = screen(&findings);
+        let page = screen(Page::default(), &findings);
         assert_eq!(
-            text,
+            page.as_str(),
             "   kernel         6.18\n!! clock          it is wrong\n                  set it\n\
              ?  socket         closed\n                  run it again as root\n"
         );

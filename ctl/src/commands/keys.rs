@@ -1,6 +1,6 @@
-//! `coffer swarm rotate-keys`: starts it, and says how far it is.
+//! `coffer swarm rotate-keys`: starts a rotation of the data key, and shows its progress.
 //!
-//! Interrupted, it leaves the rotation alone: the daemon goes on without an onlooker.
+//! The key's epoch is not shown. It is an identifier with random gaps, but would look like a count.
 
 use coffer_proto::v1::KeyStatus;
 
@@ -8,55 +8,47 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
+use crate::progress::ProgressLine;
 use crate::signals::Signals;
 
-/// Starts a rotation, or joins the one that goes on, and waits for its end unless told not to.
+/// Starts a rotation, or attaches to the one in progress. Ctrl-C does not stop the rotation.
 pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut signals = Signals::listen().map_err(Failure::to_start)?;
     let status = client.rotate_keys().await?;
     if detach {
-        return Ok(out::line(said(&status))?);
+        return Ok(out::line(describe(&status))?);
     }
-    let epoch = status.epoch;
     tokio::select! {
         done = watch(&client, status) => done,
         () = signals.next() => {
-            out::error_line(format_args!(
-                "Operation continuing in background: cofferd seals all values under epoch {epoch}, \
-                 also after a restart."
-            ));
+            out::error_line("Operation continuing in background, even if cofferd restarts.");
             Ok(())
         }
     }
 }
 
-/// Prints each line once.
 async fn watch(client: &Client, mut status: KeyStatus) -> Result<(), Failure> {
-    let (mut last, mut changes) = (String::new(), client.watch_keys().await?);
-    loop {
-        let line = said(&status);
-        if line != last {
-            out::line(&line)?;
-            last = line;
-        }
-        if is_over(&status) {
-            return Ok(());
-        }
+    let (mut progress, mut total) = (ProgressLine::on_stdout(), 1);
+    let mut changes = client.watch_keys().await?;
+    while !is_finished(&status) {
+        total = status.values_left.max(total);
+        progress.show(&describe(&status))?;
+        progress.advance(total - status.values_left, total);
         status = changes.changed().await?;
     }
+    Ok(out::line(describe(&status))?)
 }
 
-fn is_over(status: &KeyStatus) -> bool {
+fn is_finished(status: &KeyStatus) -> bool {
     status.values_left == 0 && status.epochs_kept.len() == 1
 }
 
-fn said(status: &KeyStatus) -> String {
-    let KeyStatus { epoch, values_left, .. } = status;
-    if is_over(status) {
-        format!("All values are sealed under epoch {epoch}; the older keys are gone.")
+fn describe(status: &KeyStatus) -> String {
+    if is_finished(status) {
+        "All values are encrypted with the new data key; the old keys are destroyed.".to_owned()
     } else {
-        format!("sealing anew under epoch {epoch}: {values_left} values left")
+        format!("re-encrypting values with the new data key: {} left", status.values_left)
     }
 }
 
@@ -65,16 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_over_when_nothing_is_left_and_one_key_is_kept() {
-        let over = "All values are sealed under epoch 2; the older keys are gone.";
-        for (values_left, epochs_kept, expected) in [
-            (1_234, 2, "sealing anew under epoch 2: 1234 values left"),
-            (0, 2, "sealing anew under epoch 2: 0 values left"),
-            (1, 1, "sealing anew under epoch 2: 1 values left"),
-            (0, 1, over),
-        ] {
-            let status = KeyStatus { epoch: 2, values_left, epochs_kept: vec![2; epochs_kept] };
-            assert_eq!(said(&status), expected, "{values_left} left, {epochs_kept} kept");
+    fn rotation_finishes_when_only_the_new_key_remains() {
+        for (values_left, keys, expected) in
+            [(1_234, 2, false), (0, 2, false), (1, 1, false), (0, 1, true)]
+        {
+            let status = KeyStatus { epoch: 2, values_left, epochs_kept: vec![2; keys] };
+            assert_eq!(is_finished(&status), expected, "{values_left} values, {keys} keys");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `coffer service logs`: what the tasks wrote, each line with the task that wrote it.
 
 use coffer_proto::v1::{LogStream, LogsChunk};
+use serde_json::json;
 
 use crate::args::LogsArgs;
 use crate::client::Client;
@@ -23,7 +24,20 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let since = args.since.map_or(0, |moment| moment.seen_from(clock::now_ns()));
     let mut logs = client.logs(&service.id, args.follow, args.tail.0, since).await?;
     while let Some(line) = logs.next().await? {
-        out::log_line(line.stream() == LogStream::Stderr, &look.prefix(&line), &line.line)?;
+        let is_stderr = line.stream() == LogStream::Stderr;
+        if args.format.is_json() {
+            out::line(json!({
+                "Time": human::rfc3339(line.at),
+                "Service": look.service,
+                "Slot": line.slot,
+                "Task": line.task_id,
+                "Node": line.node_hostname,
+                "Stream": if is_stderr { "stderr" } else { "stdout" },
+                "Line": String::from_utf8_lossy(&line.line),
+            }))?;
+        } else {
+            out::log_line(is_stderr, &look.prefix(&line), &line.line)?;
+        }
     }
     Ok(())
 }

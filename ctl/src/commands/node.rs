@@ -17,11 +17,11 @@ use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::inspect::Shape;
-use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, shown};
 use crate::{clock, human, natural, out};
 
 const COLUMNS: &[Column] = &[
-    shown("ID", "ID"),
+    ID_COLUMN,
     shown("Hostname", "HOSTNAME"),
     shown("Status", "STATUS"),
     shown("Availability", "AVAILABILITY"),
@@ -47,7 +47,7 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     });
     nodes.sort_by(|a, b| natural::compare(&a.hostname, &b.hostname));
     let rows = nodes.into_iter().map(|node| row(node, &self_id)).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
 /// Returns a word with its first letter in upper case, as tables show it.

@@ -7,13 +7,13 @@ use tokio::time::sleep;
 
 use crate::client::Client;
 use crate::host::Host;
-use crate::out;
+use crate::progress::ProgressLine;
 
 /// A change that finishes within this time shows no progress.
 const QUIET_FOR: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs a call that changes a node's role, and meanwhile prints each new obstacle to standard error.
+/// Runs a call that changes a node's role, and meanwhile shows what it is waiting for.
 pub(crate) async fn show<T>(host: &Host, node: &str, call: impl Future<Output = T>) -> T {
     tokio::select! {
         result = Box::pin(call) => result,
@@ -22,20 +22,17 @@ pub(crate) async fn show<T>(host: &Host, node: &str, call: impl Future<Output = 
 }
 
 async fn print_obstacles(host: &Host, node: &str) -> Infallible {
-    let mut shown = String::new();
+    let mut progress = ProgressLine::on_stderr();
     sleep(QUIET_FOR).await;
     loop {
         // The call itself reports errors.
         if let Ok(client) = Client::connect(host).await
             && let Ok(node) = client.inspect_node(node).await
             && !node.role_obstacle.is_empty()
-            && node.role_obstacle != shown
         {
-            out::error_line(format_args!(
-                "in progress on {}: {}",
-                node.hostname, node.role_obstacle
-            ));
-            shown = node.role_obstacle;
+            progress
+                .show(&format!("in progress on {}: {}", node.hostname, node.role_obstacle))
+                .ok();
         }
         sleep(CHECK_EVERY).await;
     }

@@ -2,14 +2,17 @@
 //!
 //! Interrupted, it leaves the rotation alone: the managers go on without an onlooker.
 
+mod progress;
+
 use std::path::Path;
 
 use coffer_core::secret::Class;
-use coffer_proto::v1::{RootNode, RootPhase, RootRotation, RootStatusResponse};
-use data_encoding::HEXLOWER;
+use coffer_proto::v1::RootStatusResponse;
+use serde_json::json;
 
 use crate::args::{ExternalCa, RootArgs};
 use crate::client::{Client, RootWanted};
+use crate::commands::ca::print_pem;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;
@@ -64,14 +67,19 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
     }
     if args.status {
         let status = client.root_status().await?;
+        if args.format.is_json() {
+            let rotation = status.rotation.as_ref().map(progress::to_json);
+            out::line(json!({ "Rotation": rotation, "ExternalCAs": status.external }))?;
+            return if rotation.is_some() { Ok(()) } else { Err(Failure::said(1)) };
+        }
         if let Some(line) = signer(&status) {
             out::line(line)?;
         }
         let rotation = status.rotation.ok_or(RootError::Nothing)?;
-        return Ok(out::line(progress(&rotation).join("\n"))?);
+        return progress::show(&rotation);
     }
     // Exactly the bytes whose digest stands in the join tokens.
-    Ok(out::text(client.root().await?)?)
+    print_pem("Certificate", &client.root().await?, args.format)
 }
 
 async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
@@ -129,9 +137,7 @@ pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted
 /// Changes the root, and waits until that is done.
 pub(crate) async fn change_to(client: &Client, wanted: RootWanted) -> Result<(), Failure> {
     client.rotate_root(wanted).await?;
-    let mut changes = client.watch_root().await?;
-    while changes.changed().await?.rotation.is_some() {}
-    Ok(())
+    watch(client, true).await
 }
 
 /// Says who signs by the root in use.
@@ -178,36 +184,17 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
     }
 }
 
-/// Prints each line once, then the root.
+/// Waits for the rotation to finish. Unless `quiet`, shows its progress and then the root in use.
 async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
-    let mut last: Vec<String> = Vec::new();
-    let mut was_compromised = false;
-    let mut changes = client.watch_root().await?;
-    loop {
-        let status = changes.changed().await?;
-        let Some(rotation) = &status.rotation else {
-            return Ok(done(&status, quiet, was_compromised)?);
-        };
-        was_compromised = rotation.is_compromised;
-        let lines = progress(rotation);
-        for line in lines.iter().filter(|line| !quiet && !last.contains(line)) {
-            out::line(line)?;
-        }
-        last = lines;
-    }
-}
-
-fn done(status: &RootStatusResponse, quiet: bool, was_compromised: bool) -> std::io::Result<()> {
     if quiet {
+        let mut changes = client.watch_root().await?;
+        while changes.changed().await?.rotation.is_some() {}
         return Ok(());
     }
+    let (status, last) = progress::watch(client).await?;
     out::text(&status.certificate)?;
-    if let Some(line) = signer(status) {
-        out::error_line(line);
-    }
-    for line in advice(status, was_compromised) {
-        out::error_line(line);
-    }
+    let was_compromised = last.is_some_and(|rotation| rotation.is_compromised);
+    signer(&status).into_iter().chain(advice(&status, was_compromised)).for_each(out::error_line);
     Ok(())
 }
 
@@ -217,55 +204,10 @@ fn signer(status: &RootStatusResponse) -> Option<String> {
     (!urls.is_empty()).then(|| format!("Certificates are signed by the external CA at {urls}."))
 }
 
-fn named(RootNode { id, hostname }: &RootNode) -> String {
-    if hostname.is_empty() { id.clone() } else { format!("{id} ({hostname})") }
-}
-
-/// Docker's three lines, and what it does not say.
-fn progress(rotation: &RootRotation) -> Vec<String> {
-    let RootRotation { digest, nodes, certified, trusting, .. } = rotation;
-    let digest = HEXLOWER.encode(digest);
-    let phase = match rotation.phase() {
-        RootPhase::Prepared => "the root is ready",
-        RootPhase::Trusting => "nodes are told to trust both roots",
-        RootPhase::Reissuing => "nodes take new certificates",
-        RootPhase::Retiring => "nodes are told to trust this root alone",
-        RootPhase::Withdrawing => "nodes are told to trust the root of before alone",
-    };
-    let back = if rotation.is_taken_back { " (taken back)" } else { "" };
-    let mut lines = vec![
-        format!("desired root digest: sha256:{digest}{back}"),
-        format!("  {phase}"),
-        format!("  rotated TLS certificates: {certified}/{nodes} nodes"),
-        format!("  rotated CA certificates: {trusting}/{nodes} nodes"),
-    ];
-    if rotation.is_unvouched && !rotation.is_compromised {
-        lines.push(
-            "  the old root's key is not here: it does not vouch for the new one, and who is away until the end joins again"
-                .to_owned(),
-        );
-    }
-    if !rotation.missing.is_empty() {
-        let missing = rotation.missing.iter().map(named).collect::<Vec<_>>().join(", ");
-        lines.push(format!(
-            "  waited for: {missing}; if one does not follow, look at its log, or take it out: coffer node rm --force"
-        ));
-    }
-    let stale = rotation.stale.iter().map(named);
-    lines.extend(stale.map(|node| {
-        if rotation.is_compromised || rotation.is_unvouched {
-            format!("  not waited for: {node}; it has to join again")
-        } else {
-            format!("  not waited for: {node}; once back, it follows if it trusts either root, or else joins again")
-        }
-    }));
-    lines
-}
-
 /// Where the old key may still be, and what no rotation changes by itself.
 fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     let mut lines = Vec::new();
-    for node in status.away.iter().map(named) {
+    for node in status.away.iter().map(progress::node_name) {
         lines.push(format!(
             "Manager {node} is down: its disk may hold the old root's key until it is back."
         ));
@@ -289,46 +231,12 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use coffer_proto::v1::RootNode;
+
     use super::*;
 
     fn node(id: &str, hostname: &str) -> RootNode {
         RootNode { id: id.to_owned(), hostname: hostname.to_owned() }
-    }
-
-    fn rotation() -> RootRotation {
-        RootRotation {
-            phase: RootPhase::Reissuing.into(),
-            digest: vec![0xab, 1],
-            nodes: 3,
-            certified: 1,
-            trusting: 2,
-            stale: vec![node("n4", "host")],
-            ..RootRotation::default()
-        }
-    }
-
-    #[test]
-    fn progress_has_dockers_lines_and_names_who_is_not_waited_for() {
-        assert_eq!(
-            progress(&rotation()),
-            [
-                "desired root digest: sha256:ab01",
-                "  nodes take new certificates",
-                "  rotated TLS certificates: 1/3 nodes",
-                "  rotated CA certificates: 2/3 nodes",
-                "  not waited for: n4 (host); once back, it follows if it trusts either root, or else joins again",
-            ]
-        );
-        let missing = vec![node("n2", "a"), node("n3", "b")];
-        let waits = progress(&RootRotation { missing, ..rotation() });
-        assert!(waits[4].starts_with("  waited for: n2 (a), n3 (b); if one"), "{waits:?}");
-        let back = progress(&RootRotation { is_taken_back: true, ..rotation() });
-        assert_eq!(back[0], "desired root digest: sha256:ab01 (taken back)");
-        let harsh = progress(&RootRotation { is_compromised: true, ..rotation() });
-        assert_eq!(harsh[4], "  not waited for: n4 (host); it has to join again");
-        let unvouched = progress(&RootRotation { is_unvouched: true, ..rotation() });
-        assert!(unvouched[4].contains("does not vouch for the new one"), "{unvouched:?}");
-        assert_eq!(unvouched[5], "  not waited for: n4 (host); it has to join again");
     }
 
     #[test]

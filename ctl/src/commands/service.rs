@@ -64,7 +64,7 @@ pub(crate) fn show(
             && filters.admits_labels("label", service.spec.labels.as_map())
     });
     let rows = services.iter().map(row).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
 fn row(service: &Service) -> Row {

@@ -13,7 +13,7 @@ use coffer_core::secret::Class;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
-use crate::args::{ComposeArgs, ListArgs, StackCommand};
+use crate::args::{ComposeArgs, JsonArgs, ListArgs, StackCommand};
 use crate::client::{Client, Labels};
 use crate::commands::service;
 use crate::commands::tasks::{self, Of};
@@ -52,7 +52,7 @@ const COLUMNS: &[Column] = &[shown("Name", "NAME"), shown("Services", "SERVICES"
 pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failure> {
     match command {
         StackCommand::Deploy(args) => Box::pin(deploy::deploy(host, args)).await,
-        StackCommand::Config(args) => config(&args),
+        StackCommand::Config { files, format } => config(&files, format),
         StackCommand::Ls { list } => show_all(host, &list).await,
         StackCommand::Ps { list, stack } => {
             let services = of_stack(&Client::connect(host).await?, &stack).await?;
@@ -102,13 +102,16 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
         mark: "",
     };
     let rows = stacks.into_iter().map(row).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
-fn config(args: &ComposeArgs) -> Result<(), Failure> {
+fn config(args: &ComposeArgs, format: JsonArgs) -> Result<(), Failure> {
     let files = read_files(args)?;
     let (document, warnings) = compose::merged(&files, &folder_of(args), &variable, true)?;
     warnings.iter().for_each(out::error_line);
+    if format.is_json() {
+        return Ok(out::line(document)?);
+    }
     Ok(out::text(compose::shown(&document)?)?)
 }
 

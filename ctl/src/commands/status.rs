@@ -1,14 +1,15 @@
 //! `coffer status`: one screen that says how the cluster stands and what to do about it.
 
+use coffer_core::time::approximate;
 use serde_json::json;
 
 use crate::client::{BackupState, Client, ControllerState, ManagerState, StatusResponse, Warning};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::holdings;
+use crate::page::{Page, Tone};
 use crate::{clock, out, table};
 
-const DAY_SECS: u64 = 86_400;
 /// The cluster answers and is not healthy.
 const CODE_UNHEALTHY: u8 = 2;
 
@@ -32,11 +33,11 @@ pub(crate) async fn show(
     };
     let status = Client::connect(host).await?.status().await?;
     let now = u64::try_from(clock::now_ns() / 1_000_000_000).unwrap_or(0);
-    out::text(match (is_json, controllers) {
-        (true, _) => document(&status),
-        (false, true) => controllers_screen(&status.controllers, now),
-        (false, false) => screen(&status, now),
-    })?;
+    match (is_json, controllers) {
+        (true, _) => out::text(document(&status)),
+        (false, true) => controllers_page(Page::for_stdout(), &status.controllers, now).print(),
+        (false, false) => status_page(Page::for_stdout(), &status, now).print(),
+    }?;
     if is_healthy(&status) { Ok(()) } else { Err(Failure::said(CODE_UNHEALTHY)) }
 }
 
@@ -62,27 +63,6 @@ pub(super) fn troubles(status: &StatusResponse) -> Vec<Warning> {
         );
     }
     status.warnings.clone()
-}
-
-fn troubles_text(status: &StatusResponse) -> String {
-    let lines = troubles(status).into_iter().map(|warning| {
-        let mark = if warning.urgent { "!!" } else { "! " };
-        format!("\n{mark} {}\n   {}\n", warning.text, warning.cure)
-    });
-    let lines: String = lines.collect();
-    if lines.is_empty() { "\nHealthy.\n".to_owned() } else { lines }
-}
-
-/// A worker knows little more than itself.
-fn worker_screen(status: &StatusResponse, through: &str, now: u64) -> String {
-    let session = if through.is_empty() { "none" } else { through };
-    format!(
-        "Worker    {} of cluster {}; {}\nSession   through {session}\n{}",
-        status.node_id,
-        status.cluster_id,
-        ending("certificate", status.certificate_end, now),
-        troubles_text(status),
-    )
 }
 
 fn document(status: &StatusResponse) -> String {
@@ -144,115 +124,124 @@ fn document(status: &StatusResponse) -> String {
     format!("{whole}\n")
 }
 
-fn screen(status: &StatusResponse, now: u64) -> String {
+fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
+    for (label, text) in summary(status, now) {
+        page.entry(Tone::Plain, &format!("{label:<10}"), &text);
+    }
+    if !status.locked && status.worker.is_none() {
+        let header = ["MANAGER", "ADDRESS", "ROLE", "INDEX", "LAG", "SEEN", "CLOCK", "CERT"];
+        let mut rows = vec![header.map(str::to_owned).to_vec()];
+        rows.extend(status.managers.iter().map(|one| row(one, status, now)));
+        page.line(Tone::Plain, "");
+        table::append(&mut page, &rows);
+    }
+    let warnings = troubles(status);
+    for warning in &warnings {
+        let (mark, tone) = if warning.urgent { ("!! ", Tone::Bad) } else { ("!  ", Tone::Warning) };
+        page.line(Tone::Plain, "");
+        page.entry(tone, mark, &warning.text);
+        page.entry(Tone::Plain, "   ", &warning.cure);
+    }
+    if warnings.is_empty() {
+        page.line(Tone::Plain, "");
+        page.line(Tone::Good, "Healthy.");
+    }
+    page
+}
+
+/// Returns the labeled lines at the top of the screen.
+fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     if status.locked {
-        return format!(
-            "Locked    cofferd {} is locked, and can only be unlocked\n{}",
-            status.version,
-            troubles_text(status)
-        );
+        return vec![(
+            "Locked",
+            format!("cofferd {} is waiting for the unlock key", status.version),
+        )];
     }
+    let certificate = expiry("node certificate", status.certificate_end, now);
     if let Some(worker) = &status.worker {
-        return worker_screen(status, &worker.manager_addr, now);
+        let manager = if worker.manager_addr.is_empty() { "none" } else { &worker.manager_addr };
+        return vec![
+            ("Cluster", status.cluster_id.clone()),
+            ("Worker", status.node_id.clone()),
+            ("Manager", manager.to_owned()),
+            ("TLS", certificate),
+        ];
     }
-    let mut parts = vec![
-        format!(
-            "Cluster   {}   term {}, index {} applied of {}, snapshot at {}\n",
-            status.cluster_id, status.term, status.applied, status.last, status.snapshot
-        ),
-        holds_text(status),
-        format!(
-            "Here      {} of {} MiB for values, {} MiB free on disk; {}, {}\n\n",
-            status.memory_used >> 20,
-            status.memory_budget >> 20,
-            status.disk_free >> 20,
-            ending("certificate", status.certificate_end, now),
-            ending("root", status.root_end, now),
+    let StatusResponse { cluster_id, level, term, applied, last, snapshot, .. } = status;
+    let contents = match status.nodes {
+        // Every cluster has a node, so this manager has not received the state yet.
+        0 => "not known yet: this manager is still catching up".to_owned(),
+        nodes => holdings([status.secrets, status.configs, status.services, nodes]),
+    };
+    let [used, budget, free] =
+        [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes >> 20);
+    let mut lines = vec![
+        ("Cluster", format!("{cluster_id}, feature level {level}")),
+        ("Contents", contents),
+        ("Backups", backups_text(&status.backups.clone().unwrap_or_default(), now)),
+        ("Storage", format!("{used} of {budget} MiB of memory used, {free} MiB free on disk")),
+        ("TLS", format!("{certificate}, {}", expiry("root CA", status.root_end, now))),
+        (
+            "Raft",
+            format!("term {term}, {applied} of {last} entries applied, snapshot at {snapshot}"),
         ),
     ];
-    let backups = status.backups.clone().unwrap_or_default();
-    parts.insert(2, format!("Backups   {}\n", backups_text(&backups, now)));
     if let Some(settings) = &status.settings {
-        let (expiry, history) = (span(settings.cert_expiry_secs()), settings.task_history_limit());
-        let line = format!("Settings  certificate expiry {expiry}, task history limit {history}\n");
-        parts.insert(2, line);
+        let (expiry, history) =
+            (approximate(settings.cert_expiry_secs()), settings.task_history_limit());
+        lines.push((
+            "Settings",
+            format!("certificate expiry {expiry}, task history limit {history}"),
+        ));
     }
     if status.autolock {
-        parts.insert(2, "Autolock  on: a restarted manager needs the unlock key\n".to_owned());
+        lines.push(("Autolock", "on: a restarted manager needs the unlock key".to_owned()));
     }
-    let header =
-        ["MANAGER", "ADDRESS", "ROLE", "INDEX", "BEHIND", "SILENT", "CLOCK", "CERTIFICATE"];
-    let mut rows = vec![header.map(str::to_owned).to_vec()];
-    rows.extend(status.managers.iter().map(|one| row(one, status, now)));
-    parts.push(table::layout(&rows));
-    parts.push(troubles_text(status));
-    parts.concat()
+    lines
 }
 
-fn holds_text(status: &StatusResponse) -> String {
-    // A cluster has one node at least.
-    if status.nodes == 0 {
-        return "Holds     not known yet: this manager is new, and is still catching up\n"
-            .to_owned();
-    }
-    format!(
-        "Holds     {}; data key of epoch {}, feature level {}\n",
-        holdings([status.secrets, status.configs, status.services, status.nodes]),
-        status.key_epoch,
-        status.level
-    )
-}
-
-/// One line for each, and why it failed last.
-fn controllers_screen(all: &[ControllerState], now: u64) -> String {
+/// Lists the controllers, each with its last error.
+fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
     if all.is_empty() {
-        return "No controllers run here: they run on managers, once unlocked.\n".to_owned();
+        page.line(Tone::Plain, "No controllers run here: they run on managers that are unlocked.");
+        return page;
     }
-    let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "WHY"];
+    let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     let secs = |at: i64| u64::try_from(at / 1_000_000_000).unwrap_or_default();
     let ago = |at: i64| match secs(at) {
         0 => "-".to_owned(),
-        at => format!("{} ago", span(now.saturating_sub(at))),
+        at => format!("{} ago", approximate(now.saturating_sub(at))),
     };
     rows.extend(all.iter().map(|one| {
         let next = match secs(one.next_at) {
             0 => "on a change".to_owned(),
-            at => format!("in {}", span(at.saturating_sub(now))),
+            at => format!("in {}", approximate(at.saturating_sub(now))),
         };
         let (succeeded, failed) = (ago(one.succeeded_at), ago(one.failed_at));
         let why = out::printable(&one.failure);
         vec![one.name.clone(), succeeded, one.failures.to_string(), next, failed, why]
     }));
-    table::layout(&rows)
+    table::append(&mut page, &rows);
+    page
 }
 
 /// How often, where, and how old the newest is.
 fn backups_text(backups: &BackupState, now: u64) -> String {
     let plan = match backups.every_secs {
-        0 => "not scheduled: coffer swarm update --backup-every, or coffer backup save".to_owned(),
-        secs => format!("every {} to {}, {} kept", span(secs), backups.dir, backups.keep),
+        0 => "not scheduled; see 'coffer swarm update --help'".to_owned(),
+        secs => format!("every {} to {}, {} kept", approximate(secs), backups.dir, backups.keep),
     };
     let at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
     match at {
         0 if backups.every_secs == 0 => plan,
         0 => format!("{plan}; none made yet"),
         at => format!(
-            "{plan}; last made {} ago, of index {}",
-            span(now.saturating_sub(at)),
+            "{plan}; last made {} ago, at index {}",
+            approximate(now.saturating_sub(at)),
             backups.verified_index
         ),
     }
-}
-
-/// A time in the largest unit that it fills twice.
-fn span(secs: u64) -> String {
-    if secs == 1 {
-        return "1 second".to_owned();
-    }
-    let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
-    let unit = units.iter().find(|(size, _)| secs >= 2 * size);
-    unit.map_or_else(|| format!("{secs} seconds"), |(size, name)| format!("{} {name}", secs / size))
 }
 
 fn row(one: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
@@ -272,7 +261,7 @@ fn row(one: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String> {
         or_dash(behind(one, status).map(|behind| behind.to_string())),
         or_dash(one.silent_ms.map(|silent| format!("{silent} ms"))),
         clock_of(one, status),
-        days(one.certificate_end, now),
+        time_left(one.certificate_end, now),
     ]
 }
 
@@ -289,26 +278,41 @@ fn clock_of(one: &ManagerState, status: &StatusResponse) -> String {
     }
 }
 
-/// For a column. 0 while it is not known.
-fn days(end: u64, now: u64) -> String {
-    match end.checked_sub(now) {
+/// Formats the time until an expiry for a table cell. An `end` of 0 means that it is unknown.
+fn time_left(end: u64, now: u64) -> String {
+    match end.saturating_sub(now) {
         _ if end == 0 => "-".to_owned(),
-        None | Some(0) => "ended".to_owned(),
-        Some(left) => format!("{} days", left / DAY_SECS),
+        0 => "expired".to_owned(),
+        left => approximate(left),
     }
 }
 
-/// The same for a sentence.
-fn ending(what: &str, end: u64, now: u64) -> String {
-    match end.checked_sub(now) {
-        None | Some(0) => format!("{what} has ended"),
-        Some(left) => format!("{what} ends in {} days", left / DAY_SECS),
+fn expiry(subject: &str, end: u64, now: u64) -> String {
+    match end.saturating_sub(now) {
+        0 => format!("{subject} has expired"),
+        left => format!("{subject} expires in {}", approximate(left)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DAY_SECS: u64 = 86_400;
+
+    fn screen(status: &StatusResponse, now: u64) -> String {
+        status_page(Page::default(), status, now).as_str().to_owned()
+    }
+
+    fn controllers_screen(all: &[ControllerState], now: u64) -> String {
+        controllers_page(Page::default(), all, now).as_str().to_owned()
+    }
+
+    #[test]
+    fn short_lived_certificate_expires_in_minutes() {
+        let text = screen(&status(vec![]), 10 * DAY_SECS - 3_540);
+        assert!(text.contains("expires in 59 minutes") && !text.contains("0 days"), "{text}");
+    }
 
     fn status(warnings: Vec<Warning>) -> StatusResponse {
         let manager = |name: &str, leader| ManagerState {
@@ -396,14 +400,14 @@ mod tests {
     fn a_certificate_that_has_ended_is_told_in_a_whole_sentence() {
         let mut status = status(vec![]);
         status.root_end = 30 * DAY_SECS;
-        let ends = "certificate ends in 9 days, root ends in 29 days";
+        let ends = "certificate expires in 9 days, root CA expires in 29 days";
         let text = screen(&status, DAY_SECS);
         assert!(text.contains(ends), "{text}");
         let text = screen(&status, 11 * DAY_SECS);
-        assert!(text.contains("certificate has ended, root ends in 19 days"), "{text}");
+        assert!(text.contains("certificate has expired, root CA expires in 19 days"), "{text}");
         status.worker.get_or_insert_default().manager_addr = "10.0.0.1:2377".to_owned();
         let text = screen(&status, 11 * DAY_SECS);
-        assert!(text.contains("; certificate has ended\n"), "{text}");
+        assert!(text.contains("node certificate has expired\n"), "{text}");
     }
 
     #[test]
@@ -411,8 +415,8 @@ mod tests {
         let mut status = status(vec![]);
         (status.nodes, status.managers[0].certificate_end, status.root_end) = (0, 0, DAY_SECS);
         let text = screen(&status, 0);
-        assert!(text.contains("Holds     not known yet") && !text.contains("0 nodes"), "{text}");
-        assert!(!text.contains("ended\n"), "{text}");
+        assert!(text.contains("Contents  not known yet") && !text.contains("0 nodes"), "{text}");
+        assert!(!text.contains("expired\n"), "{text}");
     }
 
     #[test]
@@ -435,14 +439,14 @@ mod tests {
             (120, "2 minutes"),
             (86_400, "24 hours"),
         ] {
-            assert_eq!(span(secs), expected);
+            assert_eq!(approximate(secs), expected);
         }
     }
 
     #[test]
     fn the_age_of_the_last_backup_is_shown_and_nobody_is_said_to_have_opened_it() {
         let mut status = status(vec![]);
-        assert!(screen(&status, 0).contains("Backups   not scheduled: coffer swarm update"));
+        assert!(screen(&status, 0).contains("Backups   not scheduled; see 'coffer swarm update"));
         let backups = status.backups.get_or_insert_default();
         (backups.every_secs, backups.dir) = (21_600, "/b".to_owned());
         assert!(

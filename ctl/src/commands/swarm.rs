@@ -3,8 +3,9 @@
 use std::io::{IsTerminal, Read};
 
 use coffer_proto::v1::{Availability, InitResponse, ManagerAsked, NodeRole, RemainsFound};
+use serde_json::json;
 
-use crate::args::{ExternalCa, JoinArgs, SwarmSettingsArgs, UpdateSwarmArgs};
+use crate::args::{ExternalCa, JoinArgs, JsonArgs, SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::client::{Client, StatusResponse};
 use crate::commands::versioned::confirm;
 use crate::commands::{lock, role_progress, root};
@@ -194,6 +195,7 @@ pub(crate) async fn join_token(
     role: &str,
     rotate: bool,
     quiet: bool,
+    format: JsonArgs,
 ) -> Result<(), Failure> {
     let role = parse_role(role)?;
     let client = Client::connect(host).await?;
@@ -204,6 +206,10 @@ pub(crate) async fn join_token(
         NodeRole::Manager if tokens.manager_withheld.is_empty() => &tokens.manager,
         NodeRole::Manager => return Err(SwarmError::Withheld(tokens.manager_withheld).into()),
     };
+    if format.is_json() {
+        let fields = json!({ "Role": role.word(), "Token": token, "Addr": tokens.advertise_addr });
+        return Ok(out::line(fields)?);
+    }
     if quiet {
         return Ok(out::line(token)?);
     }

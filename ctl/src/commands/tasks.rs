@@ -11,13 +11,13 @@ use coffer_service_spec::Service;
 use coffer_service_spec::message::container_from;
 
 use crate::args::TaskListArgs;
-use crate::client::{CallError, Client, Labels, TaskExt as _};
+use crate::client::{CallError, Client, Labels, Refusal, TaskExt as _};
 use crate::commands::service::{SHORT_COMMAND, quoted, short_id, started};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::{clock, human, natural, out, table};
+use crate::{clock, human, natural, table};
 
 const COLUMNS: &[Column] = &[
     shown("ID", "ID"),
@@ -55,8 +55,10 @@ const FILTERS: &[&str] = &["desired-state", "id", "name", "node"];
 pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result<(), Failure> {
     let TaskListArgs { list, filter, no_trunc } = args;
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
-    let filters = parse_filters(&filter.filters, FILTERS)?;
+    // Report an unknown filter before connecting.
+    parse_filters(&filter.filters, FILTERS)?;
     let client = Client::connect(host).await?;
+    let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
     let (mut rows, mut errors) = (Vec::new(), Vec::new());
     let now = clock::now_ns();
     // The mark of the past is for people: a template gets plain names.
@@ -78,9 +80,26 @@ pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result
         }
     }
     if !rows.is_empty() || errors.is_empty() {
-        out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?;
+        Listing { columns: COLUMNS, rows }.print(&format)?;
     }
     exit::all(errors)
+}
+
+/// Replaces the value of each `node` filter with the node's ID. Fails if there is no such node.
+async fn resolve_nodes(
+    client: &Client,
+    filters: &[(String, String)],
+) -> Result<Vec<(String, String)>, CallError> {
+    let mut filters = filters.to_vec();
+    for (_, node) in filters.iter_mut().filter(|(key, _)| key == "node") {
+        match client.inspect_node(node).await {
+            Ok(found) => *node = found.id,
+            // A caller who may not see nodes can still filter by the host names of its tasks.
+            Err(CallError::Refused { refusal: Refusal::Permission, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filters)
 }
 
 async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>, CallError> {

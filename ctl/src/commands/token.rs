@@ -68,7 +68,7 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     tokens.sort_by_key(|token| std::cmp::Reverse(token.created_at));
     let now_ns = clock::now_ns();
     let rows = tokens.into_iter().map(|token| row(token, now_ns)).collect();
-    Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: COLUMNS, rows }.print(&format)
 }
 
 fn row(token: Token, now_ns: i64) -> Row {

@@ -114,7 +114,7 @@ async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Fail
     let client = Client::connect(host).await?;
     let volumes = volumes(&client).await?;
     let rows = volumes.iter().map(row).collect();
-    out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?;
+    Listing { columns: COLUMNS, rows }.print(&format)?;
     if matches!(format, Format::Table) {
         hint_at_unserved(&statuses(&client, &volumes).await?);
     }
@@ -183,7 +183,7 @@ async fn list_readers(
     let statuses = statuses(&client, &wanted).await?;
     let named = || wanted.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
     let rows = named().flat_map(|(volume, status)| rows_of(volume, status)).collect();
-    out::text(Listing { columns: READER_COLUMNS, rows }.render(&format)?)?;
+    Listing { columns: READER_COLUMNS, rows }.print(&format)?;
     let blind_spots: BTreeSet<&String> = statuses.iter().flat_map(|one| &one.blind_spots).collect();
     for text in blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));

@@ -169,7 +169,8 @@ fn a_group_of_commands_named_alone_shows_what_is_in_it() {
         for command in [bare, with_host] {
             let run = run(command, b"");
             assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
-            let usage = format!("Usage: {whole} [OPTIONS] <COMMAND>\n\nCommands:\n");
+            let heading = if args.is_empty() { "Vault commands" } else { "Commands" };
+            let usage = format!("Usage: {whole} [OPTIONS] <COMMAND>\n\n{heading}:\n");
             assert!(run.stdout.contains(&usage), "{args:?}: {}", run.stdout);
         }
         let run = refused(args);

@@ -199,9 +199,9 @@ fn a_rotation_of_keys_is_followed_to_its_end() {
     let fake = Fake::start();
     let going = [status(1_234, &[1, 2]), status(1_234, &[1, 2]), status(0, &[1, 2])];
     fake.kept().keys = going.into_iter().chain([status(0, &[2])]).collect();
-    let text = "sealing anew under epoch 2: 1234 values left\n\
-                sealing anew under epoch 2: 0 values left\n\
-                All values are sealed under epoch 2; the older keys are gone.\n";
+    let text = "re-encrypting values with the new data key: 1234 left\n\
+                re-encrypting values with the new data key: 0 left\n\
+                All values are encrypted with the new data key; the old keys are destroyed.\n";
     assert_eq!(fake.run(&["swarm", "rotate-keys"], b""), printed(text));
     assert_eq!(fake.kept().key_rotations, 1);
 }
@@ -210,7 +210,7 @@ fn a_rotation_of_keys_is_followed_to_its_end() {
 fn a_rotation_of_keys_can_be_left_to_the_background() {
     let fake = Fake::start();
     fake.kept().keys = [status(7, &[1, 2])].into();
-    let going = "sealing anew under epoch 2: 7 values left\n";
+    let going = "re-encrypting values with the new data key: 7 left\n";
     assert_eq!(fake.run(&["swarm", "rotate-keys", "--detach"], b""), printed(going));
     let mut command = coffer();
     command.args(["swarm", "rotate-keys", "-H"]);
@@ -222,6 +222,6 @@ fn a_rotation_of_keys_can_be_left_to_the_background() {
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let mut said = String::new();
     child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    let text = "Operation continuing in background: cofferd seals all values under epoch 2, also after a restart.\n";
+    let text = "Operation continuing in background, even if cofferd restarts.\n";
     assert_eq!((child.wait().unwrap().code(), said.as_str()), (Some(0), text));
 }

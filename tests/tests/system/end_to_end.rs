@@ -15,6 +15,8 @@ mod import;
 mod packaging;
 mod postgres;
 mod readers;
+mod reference;
+mod screens;
 mod stacks;
 mod starts;
 mod supervisor;

@@ -187,3 +187,26 @@ fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "pw"]).said();
     daemon.end();
 }
+
+#[test]
+fn joining_with_dockers_token_explains_the_mistake() {
+    let Some(engine) = Engine::for_test() else { return };
+    let Some([coffer, joiner]) = cluster::nodes::<2>() else { return };
+    let _daemons = (coffer.start_cluster(), joiner.start());
+    let docker = format!("{}:{PORT}", engine.address());
+    let init = serde_json::json!({ "ListenAddr": docker, "AdvertiseAddr": docker });
+    let response = engine.call("POST", "/swarm/init", &init.to_string()).unwrap();
+    assert_eq!(response.status, 200, "{response:?}");
+    let swarm: Value =
+        serde_json::from_str(&engine.call("GET", "/swarm", "").unwrap().body).unwrap();
+    let dockers_token = swarm["JoinTokens"]["Worker"].as_str().unwrap();
+    for token in [dockers_token, &cluster::token(&coffer, "worker")] {
+        let run = joiner.coffer(&["cluster", "join", "--token", token, &docker]);
+        assert!(run.stderr.contains("is a Docker Swarm manager, not a Coffer manager"), "{run:?}");
+    }
+    let listed: Value =
+        serde_json::from_str(&engine.call("GET", "/nodes", "").unwrap().body).unwrap();
+    assert_eq!(listed.as_array().unwrap().len(), 1, "no node was added to Docker's swarm");
+    let run = cluster::join(&joiner, &coffer, dockers_token);
+    assert!(run.stderr.contains("'docker swarm join-token' does not work"), "{run:?}");
+}

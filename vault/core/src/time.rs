@@ -67,6 +67,17 @@ pub fn lifetime(secs: u64) -> String {
     format!("{}{unit}", secs.checked_div(size).unwrap_or_default())
 }
 
+/// Formats a duration in the largest unit that fits into it at least twice: `90 minutes`, `3 days`.
+pub fn approximate(secs: u64) -> String {
+    match secs {
+        1 => "1 second".to_owned(),
+        0..120 => format!("{secs} seconds"),
+        120..7_200 => format!("{} minutes", secs / 60),
+        7_200..172_800 => format!("{} hours", secs / 3_600),
+        172_800.. => format!("{} days", secs / 86_400),
+    }
+}
+
 fn numbers(text: &str, between: char) -> Option<[u16; 3]> {
     let number = |part: &str| {
         let is_number = part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());

@@ -128,9 +128,10 @@ pub(super) fn of_unlock(error: &UnlockError) -> Status {
 
 fn of_join(error: &JoinError) -> Status {
     let code = match error {
-        JoinError::Token(_) | JoinError::Refused(_) | JoinError::OtherRoot { .. } => {
-            Code::InvalidArgument
-        }
+        JoinError::Token(_)
+        | JoinError::Refused(_)
+        | JoinError::OtherRoot { .. }
+        | JoinError::DockerSwarm { .. } => Code::InvalidArgument,
         JoinError::Dial { .. } | JoinError::Broken(_) => Code::Unavailable,
         JoinError::Clock { .. } => Code::FailedPrecondition,
         JoinError::Certificate(_)

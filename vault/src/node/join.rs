@@ -73,9 +73,16 @@ pub enum JoinError {
     Dial { addr: String, text: String, is_timeout: bool },
     /// Somebody else answers there, or the token is of another cluster or of before a rotation.
     #[error(
-        "remote CA does not match fingerprint. The manager at {addr} has another root certificate than the token: check the address, or take a new token with: coffer swarm join-token"
+        "remote CA does not match fingerprint. The token does not belong to the cluster at {addr}, \
+         or its root CA was rotated. A token from 'docker swarm join-token' does not work with \
+         Coffer. Check the address, and get a token with 'coffer cluster join-token'"
     )]
     OtherRoot { addr: String },
+    #[error(
+        "{addr} is a Docker Swarm manager, not a Coffer manager. Use the token and the address \
+         that 'coffer cluster join-token' prints on a Coffer manager"
+    )]
+    DockerSwarm { addr: String },
     #[error("{0}")]
     Refused(String),
     #[error("the connection to the manager broke: {0}. Join again")]
@@ -368,15 +375,15 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     let dialled = dial_shown(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
     let (channel, by) = dialled.map_err(|error| dial_error(addr, &error))?;
     let shown = client::ca::root(channel.clone()).await?;
+    // Docker's managers speak the same protocol, but only Coffer's report their clock.
+    let theirs = shown.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
     if RootDigest::of(&shown.roots) != digest {
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }
     let own = clock::now().secs();
-    if let Some(theirs) = shown.now_secs {
-        let (secs, is_ahead) = (own.abs_diff(theirs), own > theirs);
-        if secs > JOIN_CLOCKS_APART_SECS_MAX {
-            return Err(JoinError::Clock { secs, is_ahead });
-        }
+    let (secs, is_ahead) = (own.abs_diff(theirs), own > theirs);
+    if secs > JOIN_CLOCKS_APART_SECS_MAX {
+        return Err(JoinError::Clock { secs, is_ahead });
     }
     let chain: Vec<&[u8]> = by.chain.iter().map(AsRef::as_ref).collect();
     let claim = verify_chain(&chain, &shown.roots, own)?;

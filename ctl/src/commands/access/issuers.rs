@@ -34,7 +34,7 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
         IssuerCommand::Ls(args) => {
             let format = Format::parse(args.format.as_deref(), args.quiet)?;
             let rows = Client::connect(host).await?.issuers().await?.into_iter().map(row).collect();
-            Ok(out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?)
+            Listing { columns: COLUMNS, rows }.print(&format)
         }
         IssuerCommand::Rm { force, names } => {
             let client = Client::connect(host).await?;

@@ -41,7 +41,7 @@ pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let subjects = Client::connect(host).await?.subjects().await?;
     let now_ns = clock::now_ns();
     let rows = subjects.iter().map(|subject| subject_row(subject, now_ns)).collect();
-    Ok(out::text(Listing { columns: SUBJECT_COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: SUBJECT_COLUMNS, rows }.print(&format)
 }
 
 fn subject_row(subject: &Subject, now_ns: i64) -> Row {
@@ -121,7 +121,7 @@ pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Resu
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let (holders, is_cut) = Client::connect(host).await?.who(right.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
-    out::text(Listing { columns: HOLDER_COLUMNS, rows }.render(&format)?)?;
+    Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
         out::line("\nRoot on a manager may always do everything.")?;
     }

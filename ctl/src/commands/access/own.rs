@@ -92,16 +92,20 @@ fn fields(own: &WhoAmIResponse, context: &str) -> Value {
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let answer = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
-    // The exit code is the answer, also if nobody reads.
-    out::progress(if answer.allowed { "yes" } else { "no" })?;
-    if args.explain {
-        let subject = match &args.subject {
-            Some(subject) => subject.to_string(),
-            None if answer.allowed => String::new(),
-            None => client.who_am_i().await?.identity,
-        };
-        out::progress(explanation(&answer, args.right.parts(), &subject))?;
-        if !answer.services.is_empty() {
+    let subject = match &args.subject {
+        Some(subject) => subject.to_string(),
+        None if answer.allowed || !args.explain => String::new(),
+        None => client.who_am_i().await?.identity,
+    };
+    let reason = args.explain.then(|| explanation(&answer, args.right.parts(), &subject));
+    // The exit code carries the result, so a closed pipe must not change it.
+    if args.format.is_json() {
+        let (allowed, services) = (answer.allowed, &answer.services);
+        out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
+    } else {
+        out::progress(if answer.allowed { "yes" } else { "no" })?;
+        reason.into_iter().try_for_each(out::progress)?;
+        if args.explain && !answer.services.is_empty() {
             let services = answer.services.join(", ");
             out::progress(format_args!("A new value reaches these services: {services}."))?;
         }

@@ -10,7 +10,7 @@ use coffer_core::time::Timestamp;
 use serde_json::{Value, json};
 
 use super::{AccessError, count, effects};
-use crate::args::PolicyCommand;
+use crate::args::{JsonArgs, PolicyCommand};
 use crate::client::{Client, FactChange, PolicyPlan};
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
@@ -33,7 +33,7 @@ struct Source {
 /// Runs one of the verbs.
 pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failure> {
     match command {
-        PolicyCommand::Export { scope } => export(host, &scope).await,
+        PolicyCommand::Export { scope, format } => export(host, &scope, format).await,
         PolicyCommand::Plan { exit_code, format, file } => {
             let format = LineFormat::parse(format.as_deref())?;
             let plan = plan(host, &Source::read(&file.path)?).await?;
@@ -83,8 +83,11 @@ impl Source {
     }
 }
 
-async fn export(host: &Host, scope: &[Names]) -> Result<(), Failure> {
+async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Failure> {
     let (scope, lines) = Client::connect(host).await?.export_policy(scope).await?;
+    if format.is_json() {
+        return Ok(out::line(json!({ "Scope": scope, "Statements": lines }))?);
+    }
     let scope = scope.iter().map(|names| format!("scope {names}"));
     Ok(scope.chain(lines).try_for_each(out::line)?)
 }

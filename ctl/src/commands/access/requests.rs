@@ -69,7 +69,7 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let mut requests = Client::connect(host).await?.requests().await?;
     requests.sort_by_key(|one| std::cmp::Reverse(one.until));
     let rows = requests.iter().map(row).collect();
-    out::text(Listing { columns: COLUMNS, rows }.render(&format)?)?;
+    Listing { columns: COLUMNS, rows }.print(&format)?;
     for one in requests.iter().filter(|one| format == Format::Table && one.status == "open") {
         out::line(format_args!("\n{} adds:\n  {}", one.id, additions(one).join("\n  ")))?;
     }

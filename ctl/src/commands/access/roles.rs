@@ -1,8 +1,11 @@
 //! `coffer access roles`: the table that the managers decide by.
 
 use coffer_core::access::{Kind, Role, Verb};
+use serde_json::{Value, json};
 
-use crate::table;
+use crate::args::JsonArgs;
+use crate::page::Page;
+use crate::{out, table};
 
 const LEGEND: &str = "
 s  see     the name and state of an object, never a value
@@ -18,15 +21,29 @@ names, all else only by one over '*'.
 the command that a service runs. And whoever may write a service can run commands on the nodes.
 ";
 
-/// The table, and what its letters mean.
-pub(super) fn screen() -> String {
+/// Prints the table of roles with its legend.
+pub(super) fn show(format: JsonArgs) -> std::io::Result<()> {
+    if format.is_json() {
+        return Role::ALL.iter().try_for_each(|role| out::line(to_json(*role)));
+    }
     let kinds = Kind::ALL.iter().map(|kind| kind.as_str().to_uppercase());
     let mut rows = vec![["ROLE".to_owned()].into_iter().chain(kinds).collect()];
     for role in Role::ALL {
         let cells = Kind::ALL.iter().map(|kind| cell(*role, *kind));
         rows.push([role.to_string()].into_iter().chain(cells).collect());
     }
-    table::layout(&rows) + LEGEND
+    let mut page = Page::for_stdout();
+    table::append(&mut page, &rows);
+    page.print()?;
+    out::text(LEGEND)
+}
+
+fn to_json(role: Role) -> Value {
+    let rights = Kind::ALL.iter().map(|kind| {
+        let verbs = Verb::ALL.iter().filter(|verb| role.has(**verb, *kind));
+        (kind.as_str(), verbs.map(|verb| verb.as_str()).collect::<Value>())
+    });
+    json!({ "Role": role.to_string(), "Rights": rights.collect::<Value>() })
 }
 
 fn cell(role: Role, kind: Kind) -> String {

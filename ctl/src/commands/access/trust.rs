@@ -191,7 +191,7 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
         }
     };
     let rows = tokens(&Client::connect(host).await?).await?.into_iter().map(row).collect();
-    Ok(out::text(Listing { columns: TOKEN_COLUMNS, rows }.render(&format)?)?)
+    Listing { columns: TOKEN_COLUMNS, rows }.print(&format)
 }
 
 async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {

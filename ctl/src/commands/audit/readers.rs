@@ -54,7 +54,7 @@ pub(super) async fn summarize(
             Some(Answer::Cursor(_)) | None => {}
         }
     }
-    out::text(summary.listing(clock::now_ns()).render(&format)?)?;
+    summary.listing(clock::now_ns()).print(&format)?;
     for gap in &summary.gaps {
         out::error_line(format_args!("incomplete: {}", out::printable(gap)));
     }

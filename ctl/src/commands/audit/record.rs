@@ -4,14 +4,53 @@ use serde_json::{Value, json};
 
 use crate::client::audit::{AuditObject, AuditRecord, outcome};
 use crate::commands::service::SHORT_ID;
+use crate::human;
 use crate::limits::AUDIT_OBJECTS_SHOWN;
-use crate::{human, out};
+use crate::page::{Page, Tone, wrap};
 
 /// The user that managers record for whoever came over the network.
 const REMOTE_UID: u32 = u32::MAX - 1;
 
-pub(super) fn header() -> String {
-    in_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"])
+pub(super) fn header(mut page: Page) -> Page {
+    let text = match page.width() {
+        Some(_) => narrow_columns("TIME (UTC)", "WHO", "CALL") + "OBJECTS",
+        None => in_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"]),
+    };
+    page.line(Tone::Heading, &text);
+    page
+}
+
+/// Appends a record. A pipe gets one long line. A terminal gets a short one, followed by the
+/// details on indented lines, which cannot be mistaken for records.
+pub(super) fn row(mut page: Page, record: &AuditRecord) -> Page {
+    const INDENT: &str = "    ";
+    let Some(width) = page.width() else {
+        page.line(Tone::Plain, &plain(record));
+        return page;
+    };
+    let time = human::to_the_second(record.at).replace('T', " ").replace('Z', "");
+    let (caller, call) = (who(record), record.call.rsplit('.').next().unwrap_or_default());
+    let line = narrow_columns(&time, &caller, call) + &objects(record);
+    let has_failed = record.outcome != 0;
+    let tone = if has_failed { Tone::Bad } else { Tone::Plain };
+    let lines = wrap(&line, width);
+    page.line(tone, &lines[0]);
+    if lines.len() > 1 {
+        page.entry(tone, INDENT, &lines[1..].join(" "));
+    }
+    let mut details = Vec::from_iter(has_failed.then(|| outcome(record)));
+    if caller == "-" && !has_no_caller(record) && !is_remote(record) && record.uid != u32::MAX {
+        details.push(format!("uid {}", record.uid));
+    }
+    details.extend(notes(record));
+    if !details.is_empty() {
+        page.entry(if has_failed { Tone::Bad } else { Tone::Faint }, INDENT, &details.join("; "));
+    }
+    page
+}
+
+fn narrow_columns(time: &str, who: &str, call: &str) -> String {
+    format!("{time:<19}  {who:<15}  {call:<22}  ")
 }
 
 /// Records come one by one, so that the widths are those of what is usual.
@@ -31,7 +70,7 @@ fn is_remote(record: &AuditRecord) -> bool {
     !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
 }
 
-pub(super) fn plain(record: &AuditRecord) -> String {
+fn plain(record: &AuditRecord) -> String {
     let [uid, pid] = match (record.uid, record.pid) {
         _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
         _ if is_remote(record) => ["remote", "-"].map(str::to_owned),
@@ -43,7 +82,15 @@ pub(super) fn plain(record: &AuditRecord) -> String {
         (u32::MAX, pid) if record.open.is_some() => ["-".to_owned(), pid.to_string()],
         (uid, pid) => [uid, pid].map(|number| number.to_string()),
     };
-    let mut notes = vec![objects(record)];
+    let mut rest = [vec![objects(record)], notes(record)].concat();
+    rest.retain(|text| !text.is_empty());
+    let (time, call) =
+        (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));
+    in_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
+}
+
+fn notes(record: &AuditRecord) -> Vec<String> {
+    let mut notes = Vec::new();
     notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
     if let Some(open) = &record.open {
         let is_several = open.task.bytes().all(|byte| byte == b'0');
@@ -72,17 +119,7 @@ pub(super) fn plain(record: &AuditRecord) -> String {
             .map(|(label, text)| format!("{label}{text}")),
     );
     notes.retain(|note| !note.is_empty());
-    let (time, call) =
-        (human::rfc3339_fixed(record.at), record.call.trim_start_matches("/coffer.v1."));
-    out::printable(&in_columns([
-        &time,
-        &who(record),
-        &uid,
-        &pid,
-        call,
-        &outcome(record),
-        &notes.join("   "),
-    ]))
+    notes
 }
 
 fn short(id: &str) -> String {

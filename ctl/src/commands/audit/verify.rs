@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::args::JsonArgs;
 use crate::client::Client;
 use crate::client::audit::VerifiedLog;
 use crate::exit::Failure;
@@ -74,9 +75,13 @@ fn plain(log: &VerifiedLog) -> String {
     )
 }
 
-pub(super) async fn checkpoint(host: &Host) -> Result<(), Failure> {
+pub(super) async fn checkpoint(host: &Host, format: JsonArgs) -> Result<(), Failure> {
     let answer = Client::connect(host).await?.checkpoint_audit().await?;
-    answer.lines.iter().try_for_each(|line| out::line(out::printable(line)))?;
+    if format.is_json() {
+        out::line(json!({ "Checkpoints": answer.lines, "Problems": answer.problems }))?;
+    } else {
+        answer.lines.iter().try_for_each(|line| out::line(out::printable(line)))?;
+    }
     fail_with(&answer.problems)
 }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use coffer_core::secret::Class;
 
 use crate::client::Labels;
+use crate::exit::Failure;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
-use crate::template::TemplateError;
+use crate::out;
 
 const COLUMNS: &[Column] = &[
     shown("Source", "FROM"),
@@ -74,11 +75,17 @@ impl Report {
         self.0.iter().filter(|line| line.outcome == Outcome::Failed).count()
     }
 
-    /// The whole of it. Whoever wants a form of his own gets no sum.
-    pub(super) fn render(&self, format: &Format) -> Result<String, TemplateError> {
-        let rows = self.0.iter().map(row).collect();
-        let text = Listing { columns: COLUMNS, rows }.render(format)?;
-        Ok(if *format == Format::Table { format!("{text}\n{}\n", self.sum()) } else { text })
+    /// Prints the report. Only the default table is followed by a summary.
+    pub(super) fn print(&self, format: &Format) -> Result<(), Failure> {
+        self.listing().print(format)?;
+        if *format == Format::Table {
+            out::line(format_args!("\n{}", self.sum()))?;
+        }
+        Ok(())
+    }
+
+    fn listing(&self) -> Listing {
+        Listing { columns: COLUMNS, rows: self.0.iter().map(row).collect() }
     }
 
     /// `3 created, 1 failed`.
@@ -121,6 +128,7 @@ mod tests {
             report.add(Line { class: Class::Secret, source, name, outcome, detail });
         }
         assert_eq!(report.failures(), 1);
+        assert_eq!(report.sum(), "2 created, 1 exists, 1 failed");
         for (format, expected) in [
             (
                 None,
@@ -128,13 +136,12 @@ mod tests {
                  line 1    A         created   \n\
                  line 2    B         failed    no\n\
                  line 3    C         created   \n\
-                 line 4    D         exists    left alone\n\n\
-                 2 created, 1 exists, 1 failed\n",
+                 line 4    D         exists    left alone\n",
             ),
             (Some("{{.Kind}} {{.Name}}"), "secret A\nsecret B\nsecret C\nsecret D\n"),
         ] {
             let format = Format::parse(format, false).unwrap();
-            assert_eq!(report.render(&format), Ok(expected.to_owned()), "{format:?}");
+            assert_eq!(report.listing().render(&format), Ok(expected.to_owned()), "{format:?}");
         }
     }
 }

@@ -181,7 +181,7 @@ impl Target {
         if self.report.is_empty() {
             return Err(Failure::new(format_args!("there is nothing to import in {place}")));
         }
-        out::text(self.report.render(&self.format)?)?;
+        self.report.print(&self.format)?;
         if self.is_dry && self.format == Format::Table {
             out::line("This was a dry run: nothing was changed.")?;
         }

@@ -9,11 +9,11 @@ use crate::args::ListArgs;
 use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{clock, human, natural, out};
+use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, labels_cell, shown};
+use crate::{clock, human, natural};
 
 const SECRET_COLUMNS: &[Column] = &[
-    shown("ID", "ID"),
+    ID_COLUMN,
     shown("Name", "NAME"),
     shown("Driver", "DRIVER"),
     shown("CreatedAt", "CREATED"),
@@ -23,7 +23,7 @@ const SECRET_COLUMNS: &[Column] = &[
 ];
 
 const CONFIG_COLUMNS: &[Column] = &[
-    shown("ID", "ID"),
+    ID_COLUMN,
     shown("Name", "NAME"),
     shown("CreatedAt", "CREATED"),
     shown("UpdatedAt", "UPDATED"),
@@ -40,7 +40,7 @@ pub(super) async fn list(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut found = Client::connect(host).await?.list_secrets(class, filters).await?;
     found.sort_by(|a, b| natural::compare(&a.spec().name, &b.spec().name));
-    Ok(out::text(listing(class, found, clock::now_ns()).render(&format)?)?)
+    listing(class, found, clock::now_ns()).print(&format)
 }
 
 fn listing(class: Class, found: Vec<v1::Value>, now: i64) -> Listing {

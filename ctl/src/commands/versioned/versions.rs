@@ -32,7 +32,7 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    out::text(listing(found.versions, &found.holders, clock::now_ns()).render(&format)?)?;
+    listing(found.versions, &found.holders, clock::now_ns()).print(&format)?;
     // People disable an old password when they see no holder, so doubts go with every format.
     for text in &found.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));

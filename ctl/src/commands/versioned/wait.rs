@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::holders;
 use crate::client::{CallError, Client, Refusal};
 use crate::out;
+use crate::progress::ProgressLine;
 
 const CHECK_FIRST: Duration = Duration::from_millis(20);
 const CHECK_MAX: Duration = Duration::from_millis(500);
@@ -58,7 +59,7 @@ pub(super) async fn until(
     let start = Instant::now();
     for (name, version) in rotated {
         let goal = Goal { canary: goal.canary && *version != 0, ..goal };
-        let (mut shown, mut pause) = (String::new(), CHECK_FIRST);
+        let (mut display, mut pause) = (ProgressLine::on_stderr(), CHECK_FIRST);
         if !goal.canary && !goal.holders {
             continue;
         }
@@ -81,9 +82,8 @@ pub(super) async fn until(
             if start.elapsed() >= timeout {
                 return Err(error);
             }
-            if start.elapsed() >= QUIET_FOR && text != shown {
-                out::error_line(format_args!("{name}: {text}"));
-                shown = text;
+            if start.elapsed() >= QUIET_FOR {
+                display.show(&format!("{name}: {text}")).ok();
             }
             sleep(pause).await;
             pause = CHECK_MAX.min(pause * 5 / 4);

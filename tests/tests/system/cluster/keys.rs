@@ -15,7 +15,7 @@ fn a_rotation_of_the_data_key_reaches_every_manager_and_old_keys_go() {
     let mut before = 1;
     for by in &nodes {
         let said = by.coffer(&["swarm", "rotate-keys"]).said();
-        assert!(said.trim_end().ends_with("the older keys are gone."), "{said}");
+        assert!(said.trim_end().ends_with("the old keys are destroyed."), "{said}");
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {
             assert_eq!(shown(node), "c2hvd24=\n");

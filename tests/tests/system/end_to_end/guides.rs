@@ -30,7 +30,9 @@ const CONTAINER: &str = "trap 'exit 0' TERM; sleep 1000 & wait";
 /// The names and texts of all.
 fn guides() -> Vec<(String, String)> {
     let root = binaries::source_tree();
-    let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let folders = ["", "tutorials", "how-to", "reference", "explanation"];
+    let docs = folders.iter().flat_map(|name| fs::read_dir(root.join("docs").join(name)).unwrap());
+    let docs = docs.map(|entry| entry.unwrap().path());
     let guides = docs.filter(|path| path.extension().is_some_and(|kind| kind == "md"));
     let named = |path: PathBuf| {
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();

@@ -422,7 +422,7 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
     };
     let screen = settings("certificate expiry 60 minutes, task history limit 0");
     assert!(
-        screen.contains("certificate ends in 0 days"),
+        screen.contains(" minutes, root CA expires in"),
         "the first certificate has it, too: {screen}"
     );
     let refused = run("swarm update --task-history-limit 9 --dispatcher-heartbeat 9s");
@@ -448,8 +448,9 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
 
 /// The first lines for a shell that the documentation has after these words.
 fn lines_of_docs(part: &str) -> String {
-    let text =
-        std::fs::read_to_string(coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"));
+    let text = std::fs::read_to_string(
+        coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"),
+    );
     let text = text.expect("it is there");
     let (_, part) = text.split_once(part).expect("it has this part");
     part.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("lines").to_owned()

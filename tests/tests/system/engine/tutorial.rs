@@ -175,7 +175,9 @@ fn go_through(is_docker: bool) {
     let Some(nodes) = (0..3).map(node).collect::<Option<Vec<Node>>>() else { return };
     let mut daemons: Vec<Option<Daemon<'_>>> =
         nodes.iter().map(|node| Some(node.start())).collect();
-    let text = fs::read_to_string(binaries::source_tree().join("docs/tutorials/production-cluster.md")).unwrap();
+    let text =
+        fs::read_to_string(binaries::source_tree().join("docs/tutorials/production-cluster.md"))
+            .unwrap();
     let (lines, stack) = read(&text);
     assert!(lines.len() > 30 && stack.contains("services:"), "{lines:?}");
     let folder = nodes[0].scratch().path("tutorial");

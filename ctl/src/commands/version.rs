@@ -1,0 +1,61 @@
+//! `coffer version`: the versions of this client and of the daemon that it connects to.
+
+use std::time::Duration;
+
+use coffer_http::unix::Local;
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::args::JsonArgs;
+use crate::client::Client;
+use crate::exit::Failure;
+use crate::host::{Choice, Place};
+use crate::out;
+use crate::page::{Page, Tone};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Component {
+    version: String,
+}
+
+/// Prints both versions. An unreachable daemon is reported, but is not a failure: scripts run this
+/// command to check that the client is installed.
+pub(crate) async fn show(choice: &Choice, format: JsonArgs) -> Result<(), Failure> {
+    let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
+    let server = timeout(TIMEOUT, Box::pin(server_version(choice))).await;
+    let server = server.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
+    if format.is_json() {
+        let (server, error) = (server.as_ref().ok(), server.as_ref().err());
+        return Ok(out::line(json!({ "Client": client, "Server": server, "ServerError": error }))?);
+    }
+    out::line(format_args!("Client:\n Version:  {}\n\nServer:", client.version))?;
+    match server {
+        Ok(server) => Ok(out::line(format_args!(" Version:  {}", server.version))?),
+        Err(error) => {
+            let mut page = Page::for_stdout();
+            page.entry(Tone::Warning, " Error:    ", &error);
+            Ok(page.print()?)
+        }
+    }
+}
+
+async fn server_version(choice: &Choice) -> Result<Component, String> {
+    let host = choice.host().map_err(|error| error.to_string())?;
+    let client = Client::connect(&host).await.map_err(|error| error.to_string())?;
+    match host.place() {
+        // Unlike `status`, Docker's endpoint also works on a node that is not in a cluster.
+        Place::Socket(path) => {
+            let response = Local::at(path.clone()).ask_for(Method::GET, "/version", None).await;
+            response.map_err(|error| error.to_string())
+        }
+        Place::Context(_) => {
+            let status = client.status().await.map_err(|error| error.to_string())?;
+            Ok(Component { version: status.version })
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The command line's output on a terminal with 80 columns, in a pipe, and as JSON.
+
+use std::path::Path;
+
+use coffer_tests::cluster::{form, nodes};
+use coffer_tests::node::clean;
+use coffer_tests::{Node, Run, binaries, skipped};
+use serde_json::Value;
+
+fn piped(node: &Node, args: &str) -> Run {
+    node.coffer(&args.split(' ').collect::<Vec<_>>())
+}
+
+fn has_script() -> bool {
+    let exists = clean(Path::new("script")).arg("--version").output().is_ok();
+    if !exists {
+        skipped("needs the script program");
+    }
+    exists
+}
+
+fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
+    let (coffer, socket) = (binaries::coffer(), node.socket());
+    let (coffer, socket) = (coffer.display(), socket.display());
+    let line = format!("stty cols 80 rows 24; {variables} '{coffer}' -H 'unix://{socket}' {args}");
+    let mut script = clean(Path::new("script"));
+    script.env("TERM", "xterm").env_remove("NO_COLOR").args(["-qec", &line, "/dev/null"]);
+    Run::of(&mut script, b"").stdout
+}
+
+fn add_service(node: &Node) {
+    node.secret("shop-production-db-password", b"value");
+    let create = "service create -d --name web --secret shop-production-db-password -- sh -c";
+    node.coffer(&create.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).said();
+    node.logs_with("web", "up");
+}
+
+#[test]
+fn screens_fit_the_terminal_and_respect_no_color() {
+    let Some(node) = Node::for_test().filter(|_| has_script()) else { return };
+    let _daemon = node.start_cluster();
+    add_service(&node);
+    let commands = "status,status --controllers,secret ls,node ls,service ls,service ps web,audit,\
+                    swarm ca log,access roles,access ls";
+    for args in commands.split(',') {
+        let screen = on_terminal(&node, "NO_COLOR=1", args);
+        assert!(screen.lines().count() > 1 && !screen.contains('\u{1b}'), "{args}:\n{screen}");
+        assert!(screen.lines().all(|line| line.chars().count() <= 80), "{args}:\n{screen}");
+        assert!(on_terminal(&node, "", args).contains("\u{1b}[1m"), "{args} has a bold heading");
+        assert!(!piped(&node, args).stdout.contains('\u{1b}'), "{args}");
+    }
+    assert!(on_terminal(&node, "", "node ls").contains("\u{1b}[32mReady"));
+    assert!(on_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31mError"));
+}
+
+#[test]
+fn commands_that_show_data_print_json() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    add_service(&node);
+    let stack = node.scratch().file("stack.yml", b"services: {web: {image: nginx}}");
+    let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
+    let (key, backup) = (key.display(), backup.display());
+    let generated = piped(&node, &format!("backup keygen {key}"));
+    let mut words = generated.stdout.split_whitespace().chain(generated.stderr.split_whitespace());
+    let recipient = words.find(|word| word.starts_with("age1")).unwrap();
+    piped(&node, &format!("backup save -r {recipient} {backup}")).said();
+    for (args, field) in [
+        ("version", "/Server/Version"),
+        ("access roles", "/Rights/secret"),
+        ("access export", "/Statements"),
+        ("can-i read secret/db", "/Allowed"),
+        ("audit checkpoint", "/Checkpoints/0"),
+        ("service logs web", "/Line"),
+        ("swarm join-token worker", "/Token"),
+        ("swarm ca", "/Certificate"),
+        ("swarm ca --status", "/Rotation"),
+        ("swarm ca bundle", "/Bundle"),
+        ("swarm ca crl", "/CRL"),
+        ("swarm ca log --verify", "/Head"),
+        (&format!("stack config -c {}", stack.display()), "/services/web/image"),
+        (&format!("backup verify -i {key} {backup}"), "/ClusterID"),
+    ] {
+        let run = piped(&node, &format!("{args} --format json"));
+        let first = serde_json::from_str::<Value>(run.stdout.lines().next().unwrap_or_default());
+        assert!(first.is_ok_and(|json| json.pointer(field).is_some()), "{args}: {run:?}");
+    }
+}
+
+#[test]
+fn healthy_root_rotation_prints_each_step_once() {
+    let Some(nodes) = nodes::<2>().filter(|_| has_script()) else { return };
+    let _daemons = form(&nodes);
+    let output = piped(&nodes[1], "swarm ca --rotate").stdout;
+    let steps: Vec<_> = output.lines().filter(|line| line.starts_with("step ")).collect();
+    assert!(!steps.is_empty() && steps.is_sorted_by(|a, b| a < b), "{output}");
+    assert_eq!(output.matches("rotated TLS certificates").count(), 1, "{output}");
+    assert!(!output.contains("node rm"), "{output}");
+
+    let screen = on_terminal(&nodes[0], "", "swarm ca --rotate");
+    let (progress, _) = screen.split_once("rotated TLS certificates").unwrap();
+    assert_eq!(progress.lines().filter(|line| line.contains("step ")).count(), 1, "{screen:?}");
+}
+
+#[test]
+fn version_shows_a_daemon_outside_any_cluster() {
+    let Some(node) = Node::for_test() else { return };
+    assert!(piped(&node, "version").said().contains("Server:\n Error: "));
+    let _daemon = node.start();
+    let expected = concat!("Server:\n Version:  ", env!("CARGO_PKG_VERSION"), "\n");
+    assert!(piped(&node, "version").said().ends_with(expected));
+}
+
+#[test]
+fn node_filter_must_name_an_existing_node() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    add_service(&node);
+    let run = piped(&node, "service ps web --filter node=nosuch");
+    assert!(run.code == Some(1) && run.stderr.contains("nosuch"), "{run:?}");
+    assert!(piped(&node, "service ps web --filter node=self").said().contains("web.1"));
+}
+
+#[test]
+fn cluster_is_an_alias_of_swarm() {
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start();
+    assert!(piped(&node, "cluster init").said().starts_with("Swarm initialized"));
+}
+
+#[test]
+fn get_suggests_the_command_that_reads() {
+    for (group, expected) in [("secret", "'read'"), ("config", "'inspect'")] {
+        let run = Run::of(clean(&binaries::coffer()).args([group, "get", "db"]), b"");
+        assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");
+    }
+}
